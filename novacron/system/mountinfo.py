@@ -21,7 +21,7 @@ class Mount(Record):
     root: str  # the directory of the file system that is shown at the mount point
     point: str
     type: str
-    source: str
+    source: str  # with the kernel's escapes, as the stored reports of lock tests have it
     options: tuple[str, ...]
     """Options of the file system, not of this mount. The first is ``ro`` or ``rw``."""
 
@@ -50,7 +50,7 @@ def parse_mountinfo(text: str) -> list[Mount]:
                 unescape(root),
                 unescape(point),
                 type,
-                unescape(source),
+                source,
                 tuple(options.split(",")),
             )
         )

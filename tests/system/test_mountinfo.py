@@ -36,7 +36,7 @@ def test_mounts_are_read_with_their_optional_fields_and_escapes() -> None:
 @given(st.text(), st.text(), st.text() | st.just("-"))
 def test_any_paths_and_any_source_survive_the_table(root: str, point: str, source: str) -> None:
     line = f"1 0 8:1 /{escape(root)} /{escape(point)} rw shared:1 - tmpfs {escape(source)} ro\n"
-    expected = Mount("1", "0", "8:1", f"/{root}", f"/{point}", "tmpfs", source, ("ro",))
+    expected = Mount("1", "0", "8:1", f"/{root}", f"/{point}", "tmpfs", escape(source), ("ro",))
     assert parse_mountinfo(line) == [expected]
 
 

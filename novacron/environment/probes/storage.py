@@ -7,7 +7,7 @@ import os
 from novacron.environment.fact import Value
 from novacron.environment.host_files import HostFiles
 from novacron.record import Record
-from novacron.system.mountinfo import MOUNTINFO, mount_containing, parse_mountinfo
+from novacron.system.mountinfo import MOUNTINFO, mount_containing, parse_mountinfo, unescape
 
 
 class Space(Record):
@@ -52,7 +52,7 @@ def probe_disk(host: HostFiles) -> Value:
         "free_inodes": space.free_inodes,
         "read_only": space.read_only,
         "file_system": mount.type if mount else None,
-        "source": mount.source if mount else None,
+        "source": unescape(mount.source) if mount else None,
         "mount_point": mount.point if mount else None,
         "rotational": _is_rotational_disk(host, space.device),
     }

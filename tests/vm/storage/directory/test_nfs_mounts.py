@@ -19,15 +19,21 @@ def mounted(tmp_path, monkeypatch):
     ):
         monkeypatch.setattr(module, name, tmp_path / name)
 
-    def mount(kind="nfs4", options=SOUND, recovers="N", lease=",lease_time=20,lease_expired=0"):
+    def mount(
+        kind="nfs4",
+        options=SOUND,
+        recovers="N",
+        lease=",lease_time=20,lease_expired=0",
+        export="/srv/team",
+    ):
         mountinfo.MOUNTINFO.write_text(
             "22 1 254:0 / / rw - ext4 /dev/vda rw\n"
-            f"40 22 0:45 / {escaped} rw,relatime shared:7 - {kind} 192.0.2.5:/srv/team {options}\n"
+            f"40 22 0:45 / {escaped} rw,relatime shared:7 - {kind} 192.0.2.5:{export} {options}\n"
         )
         nfs_mounts.MOUNTSTATS.write_text(
             "device 192.0.2.6:/other mounted on /other with fstype nfs4 statvers=1.1\n"
             "\tnfsv4:\tbm0=0xfdffbfff,sessions,lease_time=45,lease_expired=0\n"
-            f"device 192.0.2.5:/srv/team mounted on {escaped} with fstype {kind} statvers=1.1\n"
+            f"device 192.0.2.5:{export} mounted on {escaped} with fstype {kind} statvers=1.1\n"
             f"\tnfsv4:\tbm0=0xfdffbfff,sessions,pnfs=not configured{lease}\n"
         )
         nfs_mounts.RECOVER_LOST_LOCKS.write_text(f"{recovers}\n")
@@ -62,3 +68,8 @@ def test_any_other_mount_is_none_and_says_why(mounted, change, cause):
 def test_only_what_bears_on_locks_calls_for_another_lock_test(mounted):
     assert mounted().source == mounted(options=SOUND.replace("262144", "4096")).source
     assert mounted().source != mounted(options=SOUND.replace("4.2", "4.1")).source
+
+
+def test_the_source_is_spelled_as_in_stored_reports_so_that_their_lock_tests_still_count(mounted):
+    source = mounted(export="/srv/my\\040team").source
+    assert source == "192.0.2.5:/srv/my\\040team vers=4.2 local_lock=none"
