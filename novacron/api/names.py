@@ -18,6 +18,7 @@ from novacron.api.projects.fields import Request, kinds_of, rewritten
 from novacron.orchestration.host.inventory import IdInProject, Inventory
 from novacron.orchestration.host.vm_references import matching_vms, referenced_vm
 from novacron.orchestration.identity.census import away_vms
+from novacron.orchestration.identity.vm_search import VmSearch
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.images.locator import resolve
 from novacron.orchestration.nodes.component import Nodes
@@ -43,7 +44,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Access, Services
     from novacron.orchestration.identity.core import AwayVm
-    from novacron.orchestration.identity.vm_search import FoundVm, VmSearch
+    from novacron.orchestration.identity.vm_search import FoundVm
 
 _ON_ONE_NODES_IMAGES: Final = ("image.read", "image.delete")
 
@@ -150,8 +151,6 @@ class CallNames(Group):
 
     async def _load_search(self) -> VmSearch:
         neighbours = (await self._use(Nodes)).neighbours
-        from novacron.orchestration.identity.vm_search import VmSearch
-
         return VmSearch(self._host.inventory, neighbours, self._orchestration.context.cluster)
 
     def _at_other_site(self, reference: str) -> AwayVm | None:

@@ -55,6 +55,7 @@ from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import check_machine_type
 from novacron.vm.spec import Image, Vm
+from novacron.vm.storage.allocation import require_room
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 
@@ -367,8 +368,6 @@ class VmAdmission:
             if writes:
                 await self._pools.require_space(pool, 0, request.vm.name)
         if request.purpose in (Purpose.CREATE, Purpose.CLONE):
-            from novacron.vm.storage.allocation import require_room  # Here, to keep boot fast.
-
             await require_room(self._pools, request.vm.disks, request.vm.name)
 
     async def _check_device_support(self, request: _AdmissionRequest) -> None:

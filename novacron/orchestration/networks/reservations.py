@@ -50,6 +50,7 @@ from novacron.record import Record
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices.pci import NIC_SLOTS
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.networks.description import MAX_DEFAULT_QUEUES
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.networks.trunks import parse_trunk
 from novacron.vm.qemu import loopback_guard
@@ -357,8 +358,6 @@ class NicReservations:
 
     def _queues(self, vm: Vm, network: GuestNetwork) -> int:
         """Return a NIC's number of queues; without vhost-net one thread would serve them all."""
-        from novacron.vm.networks.description import MAX_DEFAULT_QUEUES
-
         nodes = [one for one in self._topology.nodes.values() if network.id in one.ready]
         has_vhost = nodes and all(one.vhost_net for one in nodes)
         return min(vm.cpus, MAX_DEFAULT_QUEUES) if has_vhost else 1
