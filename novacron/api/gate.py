@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron import observe
+from novacron.api.authentication import Authenticator
+from novacron.api.call_audit import CallAudit
 from novacron.api.errors import (
     BodyTooLargeError,
     ClearTextError,
@@ -30,7 +32,6 @@ from novacron.api.operations.conditional import read_if_match
 from novacron.api.operations.operation import (
     Services,
     add_node_prefix,
-    audit_action,
     split_node_prefix,
 )
 from novacron.api.rest.call import (
@@ -38,11 +39,6 @@ from novacron.api.rest.call import (
     SESSION_PATH,
     ApiCall,
     Disconnected,
-    audit_actor,
-    audit_relay_and_refusal,
-    audit_subject,
-    audit_target,
-    audit_user,
     current_project,
     is_from_other_site,
     is_unchecked_browser_post,
@@ -52,9 +48,8 @@ from novacron.api.rest.call import (
 from novacron.api.rest.problems import http_status_of, incident_problem, problem_of
 from novacron.api.rest.router import Router
 from novacron.api.web.files import serve_file
-from novacron.api.web.sessions import BrowserSessions
 from novacron.component import JsonObject
-from novacron.errors import DeniedError, NovaCronError, RateLimitedError
+from novacron.errors import NovaCronError, RateLimitedError
 from novacron.http.asgi import (
     AsgiApp,
     Message,
@@ -65,29 +60,21 @@ from novacron.http.asgi import (
     find_header,
     is_confidential,
     is_encrypted,
-    is_proxied,
     wants_websocket,
 )
 from novacron.log import spans
 from novacron.pacing.rates import Buckets, address_key
-from novacron.pacing.timeouts import hang_timeout
 from novacron.security import Principal, Role
 from novacron.security.access.policy import CONFIDENTIAL_ACTIONS, RULES, decide
-from novacron.security.access.resources import is_member
-from novacron.security.access.token_policy import LOGIN_PREFIX, MEMBER_PREFIX, STATE_PREFIX
 
 if TYPE_CHECKING:
     from novacron.api.websocket.streams import Streams
-    from novacron.cluster.tokens.state_tokens import ClusterStateTokens
 
 log = logging.getLogger("novacron.api")
 
 
 DENIAL_COST_TOKENS = 10.0
 """Charged to the address of a denied call, so guessing is ten times slower than valid use."""
-
-# For recording a change's outcome, even past its deadline or shutdown.
-AUDIT_TIMEOUT_SECONDS = hang_timeout(2.0)
 
 FOREIGN_SITE_REMEDY = "use a page served by this node; a reverse proxy must pass the Host header with its port, or send X-Forwarded-Host from an address in api.trusted_proxies"
 JSON_TYPE_REMEDY = "send the header Content-Type: application/json"
@@ -114,8 +101,8 @@ class ApiGate:
     ) -> None:
         self.router = router
         self._services = services
-        self._cluster_tokens = services.cluster_tokens
-        self._security = services.security
+        self._authenticator = Authenticator(router, services)
+        self._audit = CallAudit(services)
         self._buckets = buckets
         self._public_paths = {
             PREFIX + one.path
@@ -131,18 +118,6 @@ class ApiGate:
         from novacron.api.websocket.streams import Streams
 
         return Streams(self._services)
-
-    @cached_property
-    def _browser_sessions(self) -> BrowserSessions:
-        """The store of the web page's cookie-based login sessions."""
-        return BrowserSessions(self._services, self.router)
-
-    @cached_property
-    def _etcd_token_store(self) -> ClusterStateTokens | None:
-        """The store of cluster-wide API tokens in etcd; None without the cluster state."""
-        from novacron.cluster.tokens.state_tokens import ClusterStateTokens
-
-        return None if self._services.state is None else ClusterStateTokens(self._services.state)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         call = ApiCall(scope, send)
@@ -170,7 +145,7 @@ class ApiGate:
         """Serve the web page, manual and session status, which are public; return if it did."""
         path = call.scope["path"]
         if call.method == "GET" and path == SESSION_PATH:
-            await self._browser_sessions.send_status(call.scope, call.send)
+            await self._authenticator.browser_sessions.send_status(call.scope, call.send)
         elif call.method == "GET" and (path == "/" or path.startswith("/web/")):
             await serve_file(call.scope, call.send)
         elif call.method == "GET" and (path == "/manual" or path.startswith("/manual/")):
@@ -182,19 +157,19 @@ class ApiGate:
     async def _authorize_and_dispatch(self, call: ApiCall, receive: Receive) -> None:
         try:
             public = call.scope["path"] in self._public_paths or call.scope["state"].get("public")
-            call.principal = ANONYMOUS if public else await self._authenticate_caller(call)
+            call.principal = ANONYMOUS if public else await self._authenticator.authenticate(call)
         except UnauthenticatedError as exc:
             if call.by_cookie:
-                self._browser_sessions.end_session(call.scope)
+                self._authenticator.browser_sessions.end_session(call.scope)
             # Audit before rate limiting: the attempt was made either way, and the audit log has its
             # own limit for repeated denials.
-            await self._audit_denied_call(call, "api.call", exc.code, exc.why)
+            await self._audit.record_denial(call, "api.call", exc.code, exc.why)
             self._apply_rate_limit(call)
             _denied.inc("unauthenticated")
             raise
         except RateLimitedError as exc:
             # This address has caused too many lookups of unknown tokens.
-            await self._audit_denied_call(call, "api.call", exc.code, exc.why)
+            await self._audit.record_denial(call, "api.call", exc.code, exc.why)
             _denied.inc("rate")
             raise
         self._apply_rate_limit(call)
@@ -230,7 +205,7 @@ class ApiGate:
             error = refusal_error(call.principal, decision, call.name)
             if decision.allowed:
                 error = ForbiddenError(error.what, why=why, remedy=remedy)
-            await self._audit_denied_call(call, action, error.code, why)
+            await self._audit.record_denial(call, action, error.code, why)
             raise error
         if action in CONFIDENTIAL_ACTIONS and not is_confidential(call.scope):
             raise ClearTextError(
@@ -270,106 +245,27 @@ class ApiGate:
                     action,
                 )
                 if call.person
-                else partial(self._recheck_token, call, action)
+                else partial(self._authenticator.recheck_token, call, action)
             )
         # A stranger must not fill the audit log: only denials are limited. Handlers record logins.
         if RULES[action].changes and not public:
-            await self._run_with_audit_records(call, action, app, receive)
+            await self._audit.run_change(call, action, app, receive)
         else:
             await app(call.scope, receive, call.send)
-            if call.status == 403:
-                # The handler denied access to a specific resource.
-                _denied.inc("resource")
             if call.status == 403 or caller.refusal:
-                await self._audit_denied_call(call, action, ForbiddenError.code, "")
-
-    async def _recheck_token(self, call: ApiCall, action: str) -> None:
-        """Raise UnauthenticatedError if a stream must end. A member's token may have lost a role."""
-        now = await self._authenticate_caller(call)
-        if not decide(now, action, open_to_members=call.open_to_members).allowed:
-            raise UnauthenticatedError(
-                "the stream was closed",
-                why=f"the token now has only the role {now.role}, as has the member who created it",
-                remedy="have a member with a higher role create a new token",
-            )
-
-    async def _authenticate_caller(self, call: ApiCall) -> Principal:
-        header = find_header(call.scope["headers"], b"authorization")
-        if header is None and find_header(call.scope["headers"], b"cookie"):
-            header = self._browser_sessions.authorization(call.scope)
-            call.by_cookie = header is not None
-        if header is not None:
-            scheme, _, secret = header.decode("latin-1").partition(" ")
-            if scheme.lower() != "bearer":
-                raise UnauthenticatedError(
-                    "authentication failed",
-                    why="the Authorization header does not use the Bearer scheme",
-                    remedy="send Authorization: Bearer TOKEN",
-                )
-            call.credential = secret.strip()
-            if call.credential.startswith(LOGIN_PREFIX):
-                checks = self._services.use_logins().checks
-                call.person = await checks.authenticate(call.credential, call.source)
-                return call.person.strongest
-            if secret.startswith("ncj_"):
-                return await self._authenticate_join_token(secret.strip(), call.source)
-            principal = self._security.tokens.authenticate(secret.strip())
-            if is_of_member := call.credential.startswith(MEMBER_PREFIX):
-                of_members = self._services.use_logins().tokens
-                principal = await of_members.authenticate(call.credential, call.source)
-            elif principal is None:
-                in_state = secret.lstrip().startswith(STATE_PREFIX)
-                if shared := self._etcd_token_store if in_state else self._cluster_tokens:
-                    principal = await shared.authenticate(secret.strip(), call.source)
-            if principal is None:
-                raise UnauthenticatedError(
-                    "authentication failed",
-                    why="the token is unknown, has expired or was revoked",
-                    remedy="create a token with `novacron token create`",
-                )
-            if is_member(principal.resources) and not is_of_member:
-                from novacron.api.operations.project_records import ProjectRecords
-
-                return await ProjectRecords(self._services).check_token(principal)
-            return principal
-        certificate: bytes | None = call.scope["state"].get("client_certificate")
-        if certificate is not None:
-            if is_proxied(call.scope):
-                # The certificate is the proxy's: all its clients would get node rights.
-                raise UnauthenticatedError(
-                    "authentication failed",
-                    why="client certificates are not accepted through a reverse proxy",
-                    remedy="send Authorization: Bearer TOKEN, or connect directly from an address "
-                    "that is not in api.trusted_proxies",
-                )
-            try:
-                # In a thread: the first call imports the X.509 library.
-                peer = await trio.to_thread.run_sync(
-                    self._security.certificates.identify, certificate
-                )
-            except DeniedError as exc:
-                raise UnauthenticatedError(
-                    "authentication failed", why=f"client certificate rejected: {exc.why}"
-                ) from exc
-            return Principal("certificate", peer.node_id, Role.NODE)
-        raise UnauthenticatedError(
-            "authentication failed",
-            why="the request has neither a token nor a client certificate",
-            remedy="send Authorization: Bearer TOKEN; create a token with `novacron token create`",
-        )
-
-    async def _authenticate_join_token(self, secret: str, source: str) -> Principal:
-        if self._services.trust is not None:
-            await self._services.trust.fetch_join_token(secret, source)
-        try:
-            return self._security.join_tokens.authenticate(secret)
-        except DeniedError as exc:
-            raise UnauthenticatedError(exc.what, why=exc.why, remedy=exc.remedy) from exc
+                await self._audit.record_denial(call, action, ForbiddenError.code, "")
+        if call.status == 403:
+            # The handler denied access to a specific resource.
+            _denied.inc("resource")
 
     def _find_cross_site_origin(self, call: ApiCall, is_stream: bool) -> str:
         """Return the foreign origin of a cross-site browser request, or "" if it is same-site."""
         scope = call.scope
-        login_origin = self._browser_sessions.origin(scope, call.person) if call.by_cookie else ""
+        login_origin = (
+            self._authenticator.browser_sessions.origin(scope, call.person)
+            if call.by_cookie
+            else ""
+        )
         is_download = is_stream and call.method == "GET" and not wants_websocket(scope["headers"])
         return cross_site_origin(scope, login_origin, is_download=is_download)
 
@@ -411,7 +307,7 @@ class ApiGate:
     def _route_rest_call(self, call: ApiCall, path: str) -> tuple[str, str, AsgiApp]:
         if path == SESSION_PATH:
             call.open_to_members = True
-            return SESSION_PATH, "access.read", self._browser_sessions.handle_request
+            return SESSION_PATH, "access.read", self._authenticator.browser_sessions.handle_request
         try:
             operation, in_path = self.router.find(call.method, path)
         except RouteNotFoundError:
@@ -425,78 +321,6 @@ class ApiGate:
         call.open_to_members, call.name = operation.access.is_open, operation.name
         handler = partial(self.router.handle_request, operation, in_path)
         return PREFIX + operation.path, operation.action, handler
-
-    async def _run_with_audit_records(
-        self, call: ApiCall, action: str, app: AsgiApp, receive: Receive
-    ) -> None:
-        """Run an API call that makes changes, auditing its start and then its outcome."""
-        # Audit first, so no change goes unrecorded; with audit_on_failure: stop, a failure here
-        # prevents the change.
-        await self._write_audit_record(call, action, "started")
-        outcome = "failure"
-        try:
-            await app(call.scope, receive, call.send)
-            if call.status is not None and call.status < 400:
-                outcome = "success"
-            elif call.status == 403:
-                _denied.inc("resource")
-                outcome = "denied"
-        finally:
-            with trio.CancelScope(
-                shield=True, deadline=trio.current_time() + AUDIT_TIMEOUT_SECONDS
-            ):
-                try:
-                    await self._write_audit_record(call, action, outcome)
-                except NovaCronError as exc:
-                    # The change has been made and its start audited, so do not report a failure.
-                    log.error("cannot write the outcome of a call to the audit log: %s", exc)
-
-    async def _audit_denied_call(self, call: ApiCall, action: str, reason: str, why: str) -> None:
-        try:
-            await self._security.audit.append_denied(
-                audit_action(action, dry_run=call.dry_run),
-                audit_actor(call),
-                audit_target(call),
-                call.source,
-                {
-                    "request": call.id,
-                    "method": call.method[:16],
-                    "reason": reason,
-                    "why": why,
-                    **audit_relay_and_refusal(call),
-                    **self._token_name(call),
-                },
-            )
-        except NovaCronError as exc:
-            # The call is denied regardless.
-            log.error("cannot write a denied call to the audit log: %s", exc)
-
-    async def _write_audit_record(self, call: ApiCall, action: str, outcome: str) -> None:
-        await self._security.audit.append(
-            action=audit_action(action, dry_run=call.dry_run),
-            actor=audit_actor(call),
-            target=audit_target(call),
-            outcome=outcome,
-            source=call.source,
-            details={
-                "request": call.id,
-                "method": call.method[:16],
-                "status": call.status,
-                **audit_user(call),
-                **audit_subject(call),
-                **audit_relay_and_refusal(call),
-                **self._token_name(call),
-                **({"dry_run": True} if call.dry_run else {}),
-            },
-        )
-
-    def _token_name(self, call: ApiCall) -> dict[str, str]:
-        """Return for the audit log what cannot be looked up later, or on other nodes."""
-        if call.principal and call.credential.startswith(MEMBER_PREFIX):
-            own = self._services.use_logins().tokens.find(call.principal.name)
-            return {"token_name": own.name, "token_owner": own.owner} if own else {}
-        token = self._security.tokens.find_by_id(call.principal.name) if call.principal else None
-        return {"token_name": token.name} if token else {}
 
     async def _read_body(self, call: ApiCall, receive: Receive) -> bytes:
         """Read the whole request body, failing as soon as it exceeds the size limit."""

@@ -11,8 +11,9 @@ from typing import Any
 
 import trio
 
+from novacron.api.call_audit import AUDIT_TIMEOUT_SECONDS
 from novacron.api.errors import DeadlineError
-from novacron.api.gate import AUDIT_TIMEOUT_SECONDS, ApiGate
+from novacron.api.gate import ApiGate
 from novacron.api.operations.caller import Caller
 from novacron.api.operations.operation import audit_action
 from novacron.api.rest.call import PREFIX

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import patch
 
-from novacron.api.gate import ApiGate
+from novacron.api.authentication import Authenticator
 from novacron.api.rest import router
 from novacron.api.rest.call import ApiCall
 from novacron.security import Principal, Role
 from tests.api.rest.openapi.node import boot
 
-_perform, _authenticate = router.Router.perform, ApiGate._authenticate_caller
+_perform, _authenticate = router.Router.perform, Authenticator.authenticate
 _respond = router.respond_in_parts
 
 
@@ -28,7 +28,7 @@ async def respond(scope: Any, send: Any, status: int, parts: Any, kind: bytes, *
     await _respond(scope, send, status, parts, kind, *more)
 
 
-async def authenticate(self: ApiGate, call: ApiCall) -> Principal:
+async def authenticate(self: Authenticator, call: ApiCall) -> Principal:
     if call.scope["path"].endswith("/version"):
         return Principal("token", "anybody", Role.VIEWER)
     return await _authenticate(self, call)
@@ -38,6 +38,6 @@ if __name__ == "__main__":
     with (
         patch.object(router.Router, "perform", perform),
         patch.object(router, "respond_in_parts", respond),
-        patch.object(ApiGate, "_authenticate_caller", authenticate),
+        patch.object(Authenticator, "authenticate", authenticate),
     ):
         boot()
