@@ -204,6 +204,6 @@ class Orchestration(Announcer, ObservableComponent):
         inventory = self.host.inventory
         return {
             "machines": len(inventory.vms),
-            "running": len(self.host.power.guests),
+            "running": len(self.host.power.all_guests()),
             "images": len(inventory.images),
         }

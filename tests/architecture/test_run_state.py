@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import ast
+import inspect
+from pathlib import Path
 from typing import get_args
 
+from novacron.orchestration.host import run_state
+from novacron.orchestration.host.power import VmPower
 from novacron.vm.spec import Move
 from tests.architecture.tree import ROOT, python_files
 
 MOVE_STATES = frozenset(get_args(Move.model_fields["state"].annotation))
 READS_MOVE_STATES = {"spec.py", "catalog/records.py"}
 """The catalog reads the JSON of other nodes' VMs, which a later release may have written."""
+FOR_FEATURES = {"Phase", "RunState", "restarts_after"}
+COLLECTIONS = {"dict", "set", "list", "Counter", "defaultdict", "deque"}
 
 
 def move_state_tests(source: str) -> list[int]:
@@ -46,3 +52,61 @@ def test_only_the_vm_interprets_the_state_of_its_migration() -> None:
         for line in move_state_tests((ROOT / path).read_text())
     ]
     assert found == []
+
+
+def ways_to_change_a_run_state(source: str) -> list[int]:
+    """The lines that import a step or the table of run states, or reach for ``VmPower``'s table."""
+    lines = []
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.ImportFrom | ast.Import):
+            for alias in node.names:
+                parts = {*f"{getattr(node, 'module', '')}.{alias.name}".split(".")}
+                if parts & {"run_state", "run_table"} and alias.name not in FOR_FEATURES:
+                    lines.append(node.lineno)
+        elif isinstance(node, ast.Attribute) and ast.unparse(node).endswith("power._states"):
+            lines.append(node.lineno)
+    return lines
+
+
+def collections_kept(source: str) -> list[str]:
+    """The attributes to which *source* assigns a new collection."""
+    literals = ast.Dict | ast.Set | ast.List | ast.DictComp | ast.SetComp | ast.ListComp
+    return [
+        target.attr
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Assign | ast.AnnAssign)
+        if isinstance(node.value, literals)
+        or (isinstance(node.value, ast.Call) and ast.unparse(node.value.func) in COLLECTIONS)
+        for target in (node.targets if isinstance(node, ast.Assign) else [node.target])
+        if isinstance(target, ast.Attribute)
+    ]
+
+
+def test_the_searches_find_each_way_around_the_run_state() -> None:
+    ways = [
+        "from host import run_state",
+        "from host.run_state import exited",
+        "import host.run_table",
+        "self._power._states.apply(id, step)",
+        "from host.run_state import RunState",
+    ]
+    assert sorted(ways_to_change_a_run_state("\n".join(ways))) == [1, 2, 3, 4]
+    kept = "self.a: dict[str, int] = {}\nself.b = set()\nself.c = RunTable()\nd = {}"
+    assert collections_kept(kept) == ["a", "b"]
+
+
+def test_no_feature_changes_a_run_state() -> None:
+    """Ask ``VmPower.state``, and report to ``VmPower``, which applies the step."""
+    found = [
+        f"{path}:{line}"
+        for path in python_files("novacron")
+        if (ROOT / path).parent != Path(run_state.__file__).resolve().parent
+        and any(word in (ROOT / path).read_text() for word in ("run_state", "run_table", "_states"))
+        for line in ways_to_change_a_run_state((ROOT / path).read_text())
+    ]
+    assert found == []
+
+
+def test_power_keeps_no_collection_beside_the_run_states() -> None:
+    """What it must know about each VM is a field of ``RunState``."""
+    assert collections_kept(inspect.getsource(VmPower)) == []

@@ -292,7 +292,7 @@ async def boot_with_disk(parts, name="web", **more):
 
 async def answering(parts, name="web"):
     """Wait for the agent of a guest that starts."""
-    guest = parts.power.guests[vm_named(parts.inventory, name).id]
+    guest = parts.power.state(vm_named(parts.inventory, name).id).guest
     with trio.fail_after(2 * DEADLINE):
         while not await guest.agent.ping():
             await trio.sleep(0.1)

@@ -185,10 +185,10 @@ async def test_a_loop_that_keeps_crashing_degrades_its_component_until_it_recove
 async def test_vms_are_adopted_and_managed_while_every_degradable_component_is_down(root):
     async with running_node(root, SETTINGS) as node:
         web = await create(node, "web", start=True)
-        [guest] = node[Orchestration].host.power.guests.values()
+        [guest] = node[Orchestration].host.power.all_guests()
     fault = Fault(*(one.name for one in DEGRADABLE))
     async with running_node(root, SETTINGS, components=fault.components) as node:
-        [adopted] = node[Orchestration].host.power.guests.values()
+        [adopted] = node[Orchestration].host.power.all_guests()
         assert adopted.process.pid == guest.process.pid
         vms = await node["vms"].use()
         await finish(node, await vms.commands.stop(StopVm(vm=web, force=True), "test"))
@@ -316,7 +316,8 @@ async def test_a_crash_of_the_host_restarts_every_feature_and_keeps_the_vms(root
         await until(lambda: orchestration.host is not before, "the restart")
         await until(lambda: all(node[one.name].available for one in LAYER), "all components")
         assert await node["backups"].use() is not backups
-        assert orchestration.host.power.guests.keys() == before.power.guests.keys()
+        now, then = orchestration.host.power.all_guests(), before.power.all_guests()
+        assert {guest.id for guest in now} == {guest.id for guest in then}
         snapshots = (await node["storage"].use()).snapshots
         await finish(node, await snapshots.create(TakeSnapshot(vm=web, name="first"), "test"))
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -27,6 +27,7 @@ from novacron.orchestration.host.claim_rules import (
 )
 from novacron.orchestration.host.hooks import Hooks, ReplicationRounds
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.run_table import RunTable
 from novacron.pacing import stalls
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.vm.errors import VmConflictError, VmError
@@ -58,10 +59,8 @@ class View:
 class DiskClaims:
     """A use calls :meth:`check` and :meth:`wait_turn`, as its dry run does, and :meth:`displace`."""
 
-    def __init__(
-        self, inventory: Inventory, tasks: Tasks, hooks: Hooks, guests: Mapping[str, Guest]
-    ) -> None:
-        self._guests = guests
+    def __init__(self, inventory: Inventory, tasks: Tasks, hooks: Hooks, states: RunTable) -> None:
+        self._states = states
         self._viewed: dict[str, trio.Event] = {}
         self._epochs: dict[str, str] = {}
         self._views: dict[str, View] = {}
@@ -156,7 +155,7 @@ class DiskClaims:
         return id not in self._views and await self._guest_with_filters(id) is not None
 
     async def _guest_with_filters(self, id: str) -> Guest | None:
-        guest = self._guests.get(id)
+        guest = self._states.get(id).guest
         return guest if guest and await trio.Path(guest.directory / VIEW_MARKER).exists() else None
 
     async def _remove_filters(self, id: str) -> None:

@@ -5,8 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 
 import trio
 
@@ -77,7 +76,7 @@ class VmPower:
         self.connect_port = Ports(context.hooks).connect
         self._states = RunTable()
         self.hold = ShutdownHold(self._states)
-        self.claims = DiskClaims(inventory, tasks, context.hooks, _Guests(self))
+        self.claims = DiskClaims(inventory, tasks, context.hooks, self._states)
         self._missing_locks = MissingLocks(inventory, pools, tasks, self._states)
         inventory.observers.append(self._forget_departed)
 
@@ -94,23 +93,8 @@ class VmPower:
     def guests(self) -> dict[str, Guest]:
         return {guest.id: guest for guest in self.all_guests()}
 
-    @property
-    def last_exit(self) -> dict[str, str]:
-        return {id: one.last_exit for id, one in self._states.all().items() if one.last_exit}
-
-    @property
-    def waiting(self) -> dict[str, str]:
-        return {id: one.waiting for id, one in self._states.all().items() if one.waiting}
-
-    @property
-    def _runs(self) -> Counter[str]:
-        return Counter({id: one.launches for id, one in self._states.all().items()})
-
     def running_guest(self, id: str) -> Guest | None:
         return self.state(id).running_guest
-
-    def is_launching(self, id: str) -> bool:
-        return self.state(id).is_launching
 
     def all_guests(self) -> list[Guest]:
         """Return every supervised QEMU, also those that have only opened a VM's disks."""
@@ -552,20 +536,6 @@ class VmPower:
             with contextlib.suppress(VmUnresponsiveError):
                 await guest.wait_connected(HEARTBEAT_TIMEOUT_SECONDS)
             return guest
-
-
-class _Guests(Mapping[str, Guest]):
-    def __init__(self, power: VmPower) -> None:
-        self._power = power
-
-    def __getitem__(self, id: str) -> Guest:
-        return self._power.guests[id]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._power.guests)
-
-    def __len__(self) -> int:
-        return len(self._power.guests)
 
 
 async def _shut_down(

@@ -217,7 +217,7 @@ class Scheduler:
     async def plan(self, request: OfVm) -> responses.Placement:
         """Rank all nodes, including this one, as hosts for a local VM."""
         vm_record = self._inventory.get(request.vm)
-        runs = vm_record.id in self._power.guests
+        runs = self._power.state(vm_record.id).has_qemu
         neighbours = await self._neighbours.query_all()
         own = await self._own.status()
         hosts = [

@@ -114,7 +114,7 @@ class VmService:
 
         vm = self._inventory.get(id)
         conditions.show("VM", vm)
-        guest = self._power.guests.get(vm.id)
+        guest = self._power.state(vm.id).guest
         used = {disk.id: await self._used_bytes(disk) for disk in vm.disks}
         raw = {pool.name for pool in self._pools.all() if not pool.capabilities.qcow2_volumes}
         disks = [
@@ -134,7 +134,9 @@ class VmService:
         certificates, warning = await describe_secure_boot(self._pools, vm)
         imports, is_down = self._power.live_imports.loaded, "component sources is not running"
         return shown | {
-            "cpu_warning": await self._cpu_warnings.describe(vm, self._power.running_guest(vm.id)),
+            "cpu_warning": await self._cpu_warnings.describe(
+                vm, self._power.state(vm.id).running_guest
+            ),
             "secure_boot_certificates": certificates,
             "secure_boot_warning": warning,
             "live_restore": live_restore_view(vm, self._live_restores.loaded),
@@ -158,7 +160,7 @@ class VmService:
     def _add_node_and_failover(self, shown: responses.VmSummary, vm: Vm, busy: str) -> None:
         pending = self._tasks.pending_rollback(vm.id)
         # That no QEMU runs here does not show that the VM is stopped.
-        if not (busy or vm.id in self._power.guests) and (doubt := self._fence.doubt(vm)):
+        if not (busy or self._power.state(vm.id).has_qemu) and (doubt := self._fence.doubt(vm)):
             shown["state"], shown["why"] = "unknown", doubt
         if (outages := self._outages.loaded) and (note := outages.note_on(vm.id)):
             shown["why"] = "; ".join(filter(None, (shown["why"], note)))
@@ -174,7 +176,7 @@ class VmService:
         vm = self._inventory.get(request.vm)
         check_unprotected(vm, f"delete {vm.name}")
         await check_no_import_writes(self._power, vm)
-        if vm.id in self._power.guests and not request.force:
+        if self._power.state(vm.id).has_qemu and not request.force:
             raise VmConflictError(
                 f"{vm.name} is running",
                 remedy=f"stop the VM first, or force the deletion: novacron vm delete --force {vm.name}",
@@ -205,11 +207,11 @@ class VmService:
             self._check_no_active_task(before)
             after = apply_edit(before, request, self._inventory)
             await self._admission.admit(after, Purpose.EDIT, before=before)
-            if id in self._power.guests:
+            if self._power.state(id).has_qemu:
                 check_same_models(before, after)
                 if resizes:
                     await self.growth.check_capacity(after)
-            if request.eject and (guest := self._power.guests.get(id)) is not None:
+            if request.eject and (guest := self._power.state(id).guest) is not None:
                 if conditions.is_conditional("VM"):
                     raise VmInvalidError(
                         f"cannot eject the ISO of the running VM {before.name} with If-Match",
@@ -247,7 +249,7 @@ class VmService:
         """Return the edited VM, provided that the record has not changed since admission."""
         if current != before or self._tasks.busy(current.id):
             raise _ConcurrentEditError
-        if current.id in self._power.guests and needs_restart(before, after):
+        if self._power.state(current.id).has_qemu and needs_restart(before, after):
             return after.model_copy(update={"restart_needed": True})
         return after
 

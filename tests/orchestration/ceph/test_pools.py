@@ -183,7 +183,7 @@ async def test_backups_stay_incremental_even_after_a_kill(pair, ceph, tmp_path, 
     read.append((await back_up(b))["read_bytes"])
     await write(b, "write -P 3 2M 1M")
     os.kill(b.power.guest_of(vm).process.pid, signal.SIGKILL)
-    await until(lambda: not b.power.guests)
+    await until(lambda: not b.power.all_guests())
     read.append((await back_up(b))["read_bytes"])
     assert read == [3 * MIB, MIB, MIB]
     await do(a, a.backups.restores.restore, RestoreBackup(target="vault", source="db", name="copy"))

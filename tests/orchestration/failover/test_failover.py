@@ -90,7 +90,7 @@ class SharingNode:
 
     def process(self, name="web"):
         """What the kernel says of the machine's QEMU: T where it was stopped; None: there is none."""
-        for guest in self.parts.power.guests.values():
+        for guest in self.parts.power.all_guests():
             if guest.name == name and not guest.ended.is_set():
                 text = Path(f"/proc/{guest.process.pid}/stat").read_text()
                 return text[text.rindex(")") + 2]
@@ -240,7 +240,8 @@ async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run
         in_cluster.set()
         await until(lambda: not lost.parts.inventory.vms, "the end of the old record")
         assert second.runs()
-        assert db.id not in lost.parts.power.guests | lost.parts.power.last_exit
+        assert not lost.parts.power.state(db.id).has_qemu
+        assert lost.parts.power.state(db.id).last_exit is None
         [stale] = lost.host.root.glob("vm/pool/**/root*.qcow2")
         assert ("trash" in stale.parts, content(stale)[0]) == (True, 2)
         await holder.parts.vms.delete(DeleteVm(vm="db", force=True), "test")
@@ -296,7 +297,7 @@ async def test_a_vm_is_frozen_without_a_quorum_and_shown_as_running_afterwards(
 ):
     async with sharing(new_data_directory, tmp_path, etcd) as (nodes, nursery):
         first, errors = nodes[0], []
-        [guest] = first.parts.power.guests.values()
+        [guest] = first.parts.power.all_guests()
         fence, mark = first.parts.fence, first.parts.fence.mark_for_failover
 
         async def lose_the_quorum(id):
@@ -330,7 +331,7 @@ async def test_a_round_to_another_site_waits_for_a_claim_that_is_under_way(
 ):
     async with sharing(new_data_directory, tmp_path, etcd) as (nodes, _):
         parts = nodes[0].parts
-        [guest] = parts.power.guests.values()
+        [guest] = parts.power.all_guests()
         await claim_again(parts, guest)
         await Fence(parts.context.hooks).confirm_lease(guest.id, guest.name)
         assert parts.fence.deadline(guest.id, guest.name)
@@ -403,7 +404,7 @@ async def test_a_node_that_restarts_without_a_quorum_shows_a_vm_as_paused_only_o
         await nursery.start(node.run)
         fence = node.parts.fence
         await until(lambda: fence.engine and fence.engine.is_frozen, "a failed renewal")
-        [guest] = node.parts.power.guests.values()
+        [guest] = node.parts.power.all_guests()
         assert node.process() != "T"
         assert not guest.freeze_reason
 

@@ -18,6 +18,7 @@ from novacron.orchestration.host.claim_rules import (
     verdict,
 )
 from novacron.orchestration.host.claims import DiskClaims
+from novacron.orchestration.host.run_table import RunTable
 from novacron.orchestration.storage import temporary_snapshots
 from tests.orchestration.host.test_claim_pairs import MEETINGS
 
@@ -79,7 +80,9 @@ async def test_a_replica_gets_twice_as_long_until_its_round_completes(autojump_c
         await trio.sleep(2000)
 
     slow = SimpleNamespace(wait_round=slow_round)
-    claims = DiskClaims(None, None, SimpleNamespace(replication=SimpleNamespace(loaded=slow)), {})
+    claims = DiskClaims(
+        None, None, SimpleNamespace(replication=SimpleNamespace(loaded=slow)), RunTable()
+    )
     waited = []
     for _ in range(4):
         began = trio.current_time()

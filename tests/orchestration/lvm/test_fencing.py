@@ -62,7 +62,7 @@ async def protected_vm(member):
 async def writing_guest(parts):
     """Return a guest that keeps writing, and the device of its disk."""
     vm = await create(parts, "plain", pool="san")
-    guest = parts.power.guests[vm.id]
+    guest = parts.power.state(vm.id).guest
     for offset, byte in [*enumerate(WRITER), (510, 0x55), (511, 0xAA)]:
         line = f'qemu-io -d device-root/virtio-backend "write -q -P {byte} {offset} 1"'
         await guest.execute("human-monitor-command", {"command-line": line})
@@ -93,7 +93,7 @@ async def test_a_takeover_locks_the_host_out_and_its_other_vm_resumes_once_its_c
         assert keys(cluster) == before
 
         register, takeovers, seen = ArrayClient.register, b.failover.takeovers, []
-        copy, register_vm = a.parts.power.guests[db.id], takeovers.register
+        copy, register_vm = a.parts.power.state(db.id).guest, takeovers.register
 
         async def note_copy(*arguments):
             seen.append(("copy has ended", copy.ended.is_set()))
@@ -112,7 +112,7 @@ async def test_a_takeover_locks_the_host_out_and_its_other_vm_resumes_once_its_c
         descriptor = os.open(device, os.O_RDONLY)
         try:
             refuse_writes(descriptor, True)
-            await until(lambda: a.parts.power.guests[plain.id].has_disk_error, "the pause")
+            await until(lambda: a.parts.power.state(plain.id).guest.has_disk_error, "the pause")
         finally:
             refuse_writes(descriptor, False)
             os.close(descriptor)

@@ -44,7 +44,7 @@ async def move(parts, to, **more):
 
 async def runs(parts):
     """Whether the guest runs there, by what its QEMU says."""
-    for guest in parts.power.guests.values():
+    for guest in parts.power.all_guests():
         with contextlib.suppress(VmError):
             if (await guest.execute("query-status"))["running"]:
                 return True
@@ -55,7 +55,7 @@ def nothing_is_left(parts):
     """Of a machine that is not here: no record, process, disk or socket."""
     return not (
         parts.inventory.vms
-        or parts.power.guests
+        or parts.power.all_guests()
         or any(parts.pools.get("local").vms.iterdir())
         or any((parts.hypervisor.directory("x").parent).glob("*-*"))
     )
@@ -126,7 +126,7 @@ async def test_what_lies_in_a_pool_that_both_mount_stays_there(hosts, tmp_path):
         await until(lambda: not a.inventory.vms, "the end of its arrival")
         assert sorted(path.name for path in tmp_path.glob("machines/*/*")) == files
         await move(b, "a", offline=True)
-        await until(lambda: a.power.guests, "its start")
+        await until(lambda: a.power.all_guests(), "its start")
         assert sorted(path.name for path in tmp_path.glob("machines/*/*")) == files
 
 
@@ -148,7 +148,7 @@ async def test_a_paused_machine_can_change_its_shared_disk_where_it_arrives(host
         await create(a, "web", pool="team")
         await a.vms.pause(OfVm(vm="web"))
         await move(a, "b")
-        [guest] = b.power.guests.values()
+        [guest] = b.power.all_guests()
         resize = ResizeDisk(vm="web", disk="root", size_bytes=2 * MIB)
         await ended(b, await b.disks.resize(resize, "test"))
         assert (await guest.execute("query-status"))["status"] == "paused"
@@ -206,10 +206,10 @@ async def test_a_node_that_dies_right_behind_the_arrival_finds_the_guest_running
                 # The old node asks again, and hears that the machine has arrived.
                 await a.tasks.cancel(task.id)
                 await until(lambda: not a.tasks.list("active"), "the end of all tasks")
-                [guest] = b.power.guests.values()
+                [guest] = b.power.all_guests()
         async with hosts[1].running() as b:
             await until(lambda: not b.tasks.list("active"), "the end of all tasks")
-            assert b.power.guests[guest.id].process == guest.process
+            assert b.power.state(guest.id).guest.process == guest.process
             assert await runs(b)
             assert nothing_is_left(a)
 
@@ -316,8 +316,8 @@ async def test_a_qemu_that_dies_ends_the_move(hosts, monkeypatch, dies):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web", restart="on-failure")
         task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
-        await until(lambda: b.power.guests, "a QEMU that waits")
-        victim = next(iter((a if dies == "source" else b).power.guests.values()))
+        await until(lambda: b.power.all_guests(), "a QEMU that waits")
+        victim = next(iter((a if dies == "source" else b).power.all_guests()))
         os.kill(victim.process.pid, signal.SIGKILL)
         await failure(a, task)
         with trio.fail_after(DEADLINE):

@@ -64,7 +64,10 @@ async def test_a_running_vm_grows_within_its_quota_and_its_maxima_cost_nothing(a
     await a.vms.edit(EditVm(vm="shop_web", memory_bytes=192 * MIB))
     assert "quota" in await refused(a, a.vms.edit(EditVm(vm="shop_web", memory_bytes=320 * MIB)))
     await a.vms.edit(EditVm(vm="shop_web", cpus=2, memory_bytes=64 * MIB))
-    assert (a.power.guests[vm.id].cpus, a.power.guests[vm.id].memory_bytes) == (2, 192 * MIB)
+    assert (a.power.state(vm.id).guest.cpus, a.power.state(vm.id).guest.memory_bytes) == (
+        2,
+        192 * MIB,
+    )
     await until(lambda: (used(b).cpus, used(b).memory_bytes) == (2, 192 * MIB), "the use")
 
 

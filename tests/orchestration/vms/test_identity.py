@@ -53,7 +53,7 @@ NEW = OLD._replace(spec_version=IDENTITY_SPEC_VERSION)
 async def running_id(parts, name="web"):
     """Return the ID that QEMU has, which must be the one that is shown."""
     view = await parts.vms.view(id_of(parts, name))
-    found = await parts.power.guests[view["id"]].execute("query-vm-generation-id")
+    found = await parts.power.state(view["id"]).guest.execute("query-vm-generation-id")
     assert found["guid"] == view["generation_id"]
     return found["guid"]
 
@@ -90,7 +90,7 @@ async def test_a_node_finds_the_qemus_of_vms_that_share_a_uuid(host):
     async with host.running() as parts:
         await until(lambda: all(state(parts, name)["state"] == "running" for name in pids))
         assert {vm["name"]: vm["pid"] for vm in parts.vms.list()} == pids
-        for guest in parts.power.guests.values():
+        for guest in parts.power.all_guests():
             assert await guest.execute("query-uuid") == {"UUID": first.id}
         await do(parts, parts.vms.delete, DeleteVm(vm="second", force=True))
         assert {vm["pid"] for vm in parts.vms.list()} == {pids["first"], pids["third"]}
@@ -105,12 +105,12 @@ async def test_restarts_and_migrations_keep_the_id(hosts):
         # The guest has the device until it restarts.
         assert (await a.vms.edit(EditVm(vm="web", vmgenid=False, uuid="")))["restart_needed"]
         await move(a, "b")
-        [guest] = b.power.guests.values()
+        [guest] = b.power.all_guests()
         assert await guest.execute("query-vm-generation-id") == {"guid": first}
         assert await guest.execute("query-uuid") == {"UUID": UUID}
 
         await do(b, b.commands.restart, RestartVm(vm="web", force=True))
-        [guest] = b.power.guests.values()
+        [guest] = b.power.all_guests()
         assert await guest.execute("query-uuid") == {"UUID": guest.id}
         with pytest.raises(VmError, match="not found"):
             await guest.execute("query-vm-generation-id")

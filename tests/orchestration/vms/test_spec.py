@@ -206,7 +206,7 @@ async def test_an_edit_ejects_at_once_and_says_what_waits_for_a_restart(host, tm
     async with host.running() as parts:
         await bring(parts, "install", iso, "iso")
         vm = await create(parts, "web", iso="install")
-        guest = parts.power.guests[vm.id]
+        guest = parts.power.state(vm.id).guest
 
         async def inserted():
             return [one for one in await guest.execute("query-block") if "inserted" in one]

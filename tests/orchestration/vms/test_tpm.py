@@ -110,7 +110,7 @@ async def test_a_failed_start_leaves_no_swtpm_and_damage_is_not_overwritten(host
         vm = await create(parts, "db", tpm=True, start=False)
         with pytest.raises(VmError, match="QEMU failed"):
             await parts.power.start(vm.model_copy(update={"name": "a,b=c"}))
-        await until(lambda: not parts.power.guests)
+        await until(lambda: not parts.power.all_guests())
         assert await emulators(parts) == []
         await state_files.write_all(parts.pools, vm, {STATE_NAME: b"cut"})
         with pytest.raises(VmError, match="damaged"):
