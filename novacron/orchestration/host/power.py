@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 
 import trio
 
@@ -31,6 +31,7 @@ from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError, VmU
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import disk_setup
 from novacron.vm.qemu.guest import HEARTBEAT_SECONDS, HEARTBEAT_TIMEOUT_SECONDS, Guest
+from novacron.vm.qemu.launch_attempts import check_not_ending
 from novacron.vm.qemu.machine_types import bootable_machine_type
 from novacron.vm.qemu.processes import Process, is_frozen
 from novacron.vm.spec import Vm
@@ -201,7 +202,7 @@ class VmPower:
           VmCapacityError: not enough memory or vCPUs.
           VmUnavailableError: QEMU is missing or failed to start.
         """
-        with self._exclusive_launch(vm), contextlib.ExitStack() as reserved:
+        async with self._exclusive_launch(vm), contextlib.AsyncExitStack() as reserved:
             vm, saved = await self._confirm_owner(vm)
             await self._admission.admit(vm, Purpose.START, saved_memory=incoming)
             reserved.enter_context(self._admission.reserving(vm))
@@ -255,7 +256,7 @@ class VmPower:
         With *incoming*, a migration writes the disks. Raises the errors of :meth:`start`, except
         those for capacity and ports.
         """
-        with self._exclusive_launch(vm):
+        async with self._exclusive_launch(vm):
             vm, saved = await self._confirm_owner(vm)
             qemu = (await self._hypervisor.capabilities()).qemu
             # Nothing may replace a state file once QEMU has opened it.
@@ -271,12 +272,23 @@ class VmPower:
         await self._wait_for_qemu_start(vm, guest)
         return guest
 
-    @contextlib.contextmanager
-    def _exclusive_launch(self, vm: Vm) -> Iterator[None]:
-        state = self.state(vm.id)
-        if state.has_qemu:
-            raise VmConflictError(f"{vm.name} is already running")
-        if state.is_launching:
+    async def check_no_qemu(self, vm: Vm) -> None:
+        """Raise VmConflictError if *vm* has a QEMU. Otherwise this is no checkpoint."""
+        if not self.state(vm.id).has_qemu:
+            return
+        # The launcher's response only chooses the message, so the refusal does not depend on it.
+        with (
+            stalls.move_on_after(HEARTBEAT_TIMEOUT_SECONDS),
+            contextlib.suppress(VmUnavailableError, VmUnresponsiveError),
+        ):
+            await check_not_ending(self._hypervisor.launcher, vm.id, vm.name)
+        raise VmConflictError(f"{vm.name} is already running")
+
+    @contextlib.asynccontextmanager
+    async def _exclusive_launch(self, vm: Vm) -> AsyncIterator[None]:
+        """Keep other launches of *vm* out. No other task runs between these checks and the mark."""
+        await self.check_no_qemu(vm)
+        if self.state(vm.id).is_launching:
             raise VmConflictError(f"{vm.name} is already being started")
         check_not_handed_over(vm)
         self.hold.check_start(vm.name)

@@ -81,8 +81,8 @@ class VmPowerCommands:
     async def start(self, request: OfVm, caller: str) -> Task:
         vm = self._inventory.get(request.vm)
         ahead = self._tasks.active(vm.id)
-        if self._power.state(vm.id).has_qemu and all(task.kind != StopTask.KIND for task in ahead):
-            raise VmConflictError(f"{vm.name} is already running")
+        if all(task.kind != StopTask.KIND for task in ahead):
+            await self._power.check_no_qemu(vm)
         # The deadline includes the time in the queue, and a guest may get an hour to shut down.
         deadline = None if ahead else scaled_seconds(START_DEADLINE_SECONDS, vm.memory_bytes)
         return await self._enqueue_power_task(

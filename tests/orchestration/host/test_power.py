@@ -10,6 +10,7 @@ import trio
 
 from bench.processes import free_port
 from novacron.database.host_records import Put
+from novacron.orchestration.host import run_state
 from novacron.orchestration.requests import DeleteVm, EditVm, OfVm, PublishedPort, RestartVm, StopVm
 from novacron.vm.errors import (
     VmCapacityError,
@@ -22,9 +23,10 @@ from novacron.vm.errors import (
 from novacron.vm.qemu.guest import HEARTBEAT_TIMEOUT_SECONDS
 from novacron.vm.qemu.launch_attempts import kill_stuck_launch
 from novacron.vm.qemu.launcher import Launch
-from novacron.vm.qemu.processes import is_frozen
+from novacron.vm.qemu.processes import Process, is_frozen
 from novacron.vm.qemu.qmp import QmpMonitor
 from tests.orchestration.qemu_host import MIB, create, ended, failure, state, until
+from tests.vm.qemu.guarded import Guarded
 
 
 async def test_the_next_run_of_the_node_finds_a_machine_with_the_same_process(host):
@@ -57,6 +59,28 @@ async def test_a_launch_that_the_watchdog_froze_does_not_block_the_next_start(ho
         [child] = [one for one in await launcher.children() if one.id == vm.id]
         assert child.pid == state(parts, "web")["pid"]
         assert not await kill_stuck_launch(parts.hypervisor.launcher, vm.id)
+
+
+async def test_a_start_says_that_the_killed_qemu_still_waits_for_its_storage(host):
+    async with host.running() as parts:
+        vm = await create(parts, "web", start=False)
+        guarded = Guarded(parts.hypervisor.launcher)
+        child = await guarded.start_hanging(vm.id)
+        guest = parts.hypervisor.adopt(vm, Process(vm.id, child.pid, child.started))
+        parts.power._start_supervising_guest(guest, run_state.adopted)
+
+        async def check_refusals(message):
+            with pytest.raises(VmConflictError, match=message):
+                await parts.commands.start(OfVm(vm=vm.id), "test")
+            for launch in (parts.power.start, parts.power.open_disks):
+                with pytest.raises(VmConflictError, match=message):
+                    await launch(vm)
+
+        await check_refusals("web is already running")
+        await guest.kill()
+        await check_refusals("still waits for a request to its storage")
+        guarded.end_request(child)
+        await until(lambda: parts.power.state(vm.id).is_stopped)
 
 
 @pytest.mark.parametrize(
