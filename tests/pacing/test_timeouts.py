@@ -33,6 +33,7 @@ SAFETY_MODULES = (
     "novacron.vm.networks.kernel.beacons",
     "novacron.vm.qemu.freeze",
     "novacron.vm.qemu.guest",
+    "novacron.vm.qemu.guest_clock",
 )
 PRINT_TIMES = """
 import importlib, json, sys

@@ -27,6 +27,7 @@ from novacron.vm.qemu.disk_io import DiskIo, of_process
 from novacron.vm.qemu.forward import open_port
 from novacron.vm.qemu.freeze import FilesystemFreezer
 from novacron.vm.qemu.guest_agent import GuestAgent
+from novacron.vm.qemu.guest_clock import GuestClock
 from novacron.vm.qemu.memory_limit import MemoryLimit
 from novacron.vm.qemu.passed_files import PassedFiles
 from novacron.vm.qemu.processes import Process, wait_for_exit
@@ -52,10 +53,6 @@ MAX_START_SECONDS = 300.0
 KILL_GRACE_SECONDS = 30.0
 """A killed process frees its memory before it exits; more for a large guest."""
 RECONNECT_SECONDS = 0.05  # the initial back-off; it doubles up to 2 s
-LONG_PAUSE_SECONDS = 1.0
-"""A shorter pause, as for a snapshot, costs the guest's clock less than setting it would."""
-CLOCK_RETRY_SECONDS = (0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0)
-"""Between attempts to set the guest's clock: its agent may be busy, frozen or not yet started."""
 
 _STATES: dict[str, responses.VmState] = {
     "running": "running",
@@ -136,11 +133,11 @@ class Guest:
         self.exit_reason = ""  # a sentence
         self.shut_down = False  # whether the guest initiated the shutdown
         self.restart_until = float("-inf")
-        """Until when, by Trio's clock, its exit ends a shutdown that nobody wants any more."""
+        """An exit before this time on Trio's clock restarts the VM, whatever its restart policy."""
         self.panicked = False
         self.internal_error = False
         """Whether KVM failed on a vCPU. The guest cannot continue, so its QEMU is terminated."""
-        self._clock_behind = trio.Event()
+        self._clock = GuestClock(self.agent)
         self._reactivating = False
         self.ended = trio.Event()
         self.settled = trio.Event()
@@ -169,7 +166,7 @@ class Guest:
         await self.disk_errors.load()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reconnect_qmp_loop)
-            nursery.start_soon(self._sync_clock_loop)
+            nursery.start_soon(self._clock.run)
             nursery.start_soon(self.freezer.run)
             await wait_for_exit(self.process.pid, self.process.started)
             nursery.cancel_scope.cancel()
@@ -203,19 +200,6 @@ class Guest:
                         log.exception("cannot use the VM's QMP monitor", extra={"vm": self.name})
                     self._set_state_and_notify("unresponsive", why)
             await trio.sleep(backoff_seconds)
-
-    async def _sync_clock_loop(self) -> None:
-        """Set the guest's clock through its agent after each pause, since it stops with the vCPUs."""
-        while True:
-            await self._clock_behind.wait()
-            self._clock_behind = trio.Event()
-            for delay_seconds in CLOCK_RETRY_SECONDS:
-                with contextlib.suppress(VmError):
-                    await self.agent.set_clock()
-                    break
-                with trio.move_on_after(delay_seconds):
-                    await self._clock_behind.wait()
-                    break
 
     async def _run_monitor(self, monitor: QmpMonitor) -> None:
         """Use one QMP connection until it closes: receive events and poll the VM's status."""
@@ -293,7 +277,7 @@ class Guest:
         self._set_state_and_notify(_STATES.get(status, "paused"), why)
 
     def why_with_pool(self, vm: Vm | None) -> str:
-        """Return :attr:`why`; for a disk it names the pool, which only *vm* knows."""
+        """Return :attr:`why`, with the pool of each disk in it. The pools come from *vm*."""
         pools = {disk.name: disk.pool for disk in vm.disks} if vm and self.why else {}
         if self.why.startswith(PREFIX):
             return self.disk_errors.describe(pools, is_running=self.state == "running") or self.why
@@ -302,7 +286,7 @@ class Guest:
         return self.why
 
     def set_disk_outlook(self, outlook: str = "") -> None:
-        """Publish a change of :attr:`disk_errors`, with what their repair waits for."""
+        """Publish a change of :attr:`disk_errors`; *outlook* says what their repair waits for."""
         self.disk_errors.outlook = outlook
         if self.state in ("running", "paused"):
             self._set_state_from_qemu_status(self._status)
@@ -343,14 +327,12 @@ class Guest:
             case "RESUME":
                 self.paused_for_space, self.disk_errors.is_held = "", False
                 self.resumed_at = emitted_at
-                # Without a STOP before it, the guest was restored or has migrated here.
-                if not self.stopped_at or self.resumed_at - self.stopped_at >= LONG_PAUSE_SECONDS:
-                    self._clock_behind.set()
+                self._clock.note_resume(self.stopped_at, self.resumed_at)
                 self._set_state_from_qemu_status("running")
             case "SUSPEND":
                 self._set_state_from_qemu_status("suspended")
             case "WAKEUP":
-                self._clock_behind.set()
+                self._clock.mark_behind()
                 self._set_state_from_qemu_status("running")
             case "BLOCK_IO_ERROR":
                 disk = self._disks.get(str(data.get("node-name")), UNKNOWN_DISK)
@@ -512,7 +494,7 @@ class Guest:
         except QmpError as exc:
             raise VmConflictError(f"cannot resume {self.name}", why=exc.text) from exc
         if before != "running":
-            self._clock_behind.set()
+            self._clock.mark_behind()
         await self.disk_errors.save()
         await block_nodes.close_lingering_files(self)
 
