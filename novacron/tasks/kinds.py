@@ -7,8 +7,6 @@ later release is in neither place, and gets the strictest traits.
 
 from __future__ import annotations
 
-import hashlib
-import uuid
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -38,14 +36,6 @@ _OF_PROJECTS: Final = ("vm.", "image.", "trash.", "replica.")
 _OF_THE_CLUSTER: Final = ("node.", "cluster.", "ml.", "site.step.")
 
 _traits: dict[str, Traits] = {}
-
-
-def future_vm_id(task_id: str) -> str:
-    """Return the id of the VM that the ``vm.fetch`` task *task_id* creates.
-
-    It is derived, as release b6d326f0 could not run a stored task with one more argument.
-    """
-    return str(uuid.UUID(bytes=hashlib.sha256(task_id.encode()).digest()[:16], version=4))
 
 
 def declare(kind: str, traits: Traits) -> None:

@@ -24,7 +24,6 @@ from novacron.pacing.retry import backoff_delay
 from novacron.tasks import conditions, failures
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
-from novacron.tasks.kinds import holding_of, traits_of
 from novacron.tasks.progress import Progress, Speed
 from novacron.tasks.record import ENDED, LastingEffect, Task, TaskArguments, Undo, UndoStep
 from novacron.tasks.rollback import Rollbacks, Trashed, pending_rollback_error
@@ -131,17 +130,12 @@ class Tasks(TaskTable):
         self,
         kind: type[Arguments],
         handler: Callable[[TaskContext, Arguments], Awaitable[None]],
-        *,
-        idle: bool = False,
-        despite_rollback: bool = False,
     ) -> None:
         """Register *handler* for tasks of *kind*; it must end with :meth:`TaskContext.commit`."""
 
         async def call_task_handler(context: TaskContext) -> None:
             await handler(context, kind.model_validate(context.task.arguments))
 
-        assert not despite_rollback or holding_of(kind.KIND).despite_rollback
-        assert not (idle and traits_of(kind.KIND).takes_slot)
         self._handlers[kind.KIND] = call_task_handler
         self._classes[kind.KIND] = kind
 

@@ -34,7 +34,9 @@ class TaskArguments(Stored):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        if "TRAITS" in vars(cls):
+        if "KIND" in vars(cls):
+            if "TRAITS" not in vars(cls):
+                raise TypeError(f"{cls.__name__} has no TRAITS; see novacron/tasks/traits.py")
             declare(cls.KIND, cls.TRAITS)
 
     @classmethod

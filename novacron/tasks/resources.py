@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import hashlib
+import uuid
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from novacron.parsing.project_names import project_of
-from novacron.tasks.kinds import future_vm_id, traits_of
+from novacron.tasks.kinds import traits_of
 from novacron.tasks.traits import DERIVED_ID, Resource
 from novacron.tasks.visibility import (
     ORPHANS_SUBJECT,
@@ -19,6 +21,14 @@ if TYPE_CHECKING:
 Json = Mapping[str, Any]
 
 _NAMED_ONLY: Final = ("backup_schedule", "backup_target", "model")
+
+
+def future_vm_id(task_id: str) -> str:
+    """Return the id of the VM that the ``vm.fetch`` task *task_id* creates.
+
+    It is derived, as release b6d326f0 could not run a stored task with one more argument.
+    """
+    return str(uuid.UUID(bytes=hashlib.sha256(task_id.encode()).digest()[:16], version=4))
 
 
 def resource_of_task(

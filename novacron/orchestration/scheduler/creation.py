@@ -28,9 +28,10 @@ from novacron.orchestration.scheduler.service import Ranking, Scheduler
 from novacron.orchestration.vms.provisioner import CreatePlan, VmProvisioner
 from novacron.security.access.resources import is_member
 from novacron.tasks.children import run_child
-from novacron.tasks.kinds import future_vm_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import check_done
+from novacron.tasks.resources import future_vm_id
+from novacron.tasks.traits import DERIVED_ID, Resource, Traits
 from novacron.vm.errors import (
     ProjectQuotaError,
     ProjectRuleError,
@@ -70,6 +71,15 @@ class FetchAndCreate(CostlyTask):
     """Fetch images from other nodes or the catalog, then create a VM from them."""
 
     KIND = "vm.fetch"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at=DERIVED_ID, makes="vm"),
+        visible_to="project",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     wanted: CreateVm
     sources: tuple[tuple[_SourceNode, _SourceImage], ...]
     by_member: Annotated[bool, OMITTED_IF_EMPTY] = False
@@ -102,7 +112,7 @@ class VmCreation:
         self._scheduler = scheduler
         self._planner = planner
         self._provisioner = provisioner
-        host.tasks.register(FetchAndCreate, self._fetch_images_and_create_vm, idle=True)
+        host.tasks.register(FetchAndCreate, self._fetch_images_and_create_vm)
 
     async def create(
         self, request: CreateVm, caller: str, principal: Principal, *, here: bool

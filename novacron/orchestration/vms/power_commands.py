@@ -18,6 +18,7 @@ from novacron.orchestration.vms.disk_guard import DiskGuard
 from novacron.orchestration.vms.stalled_guests import StalledGuests
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.guest import MAX_START_SECONDS
@@ -34,11 +35,45 @@ RESTART_SHUTDOWN_SECONDS = 60.0
 
 class StartTask(TaskArguments):
     KIND = "vm.start"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="start",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="stays",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
 
 
 class StopTask(TaskArguments):
     KIND = "vm.stop"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="stop",
+            pools="none",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="stays",
+            is_brief=False,
+            despite_rollback=True,
+        ),
+    )
     id: str
     force: bool
     within: float
@@ -47,6 +82,23 @@ class StopTask(TaskArguments):
 
 class RestartTask(TaskArguments):
     KIND = "vm.restart"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="restart",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="stays",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     force: bool
 
@@ -75,7 +127,7 @@ class VmPowerCommands:
         self._tasks = host.tasks
         self._fence = fence
         host.tasks.register(StartTask, self._run_start_task)
-        host.tasks.register(StopTask, self._run_stop_task, despite_rollback=True)
+        host.tasks.register(StopTask, self._run_stop_task)
         host.tasks.register(RestartTask, self._run_restart_task)
 
     async def start(self, request: OfVm, caller: str) -> Task:

@@ -28,6 +28,7 @@ from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import UndoStep
 from novacron.tasks.rollback import Trashed
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.cloud_init.conflicts import notes_on_user_data
 from novacron.vm.devices.registry import create_files, writable_disks
 from novacron.vm.errors import VmConflictError, VmError
@@ -63,6 +64,23 @@ class AdmittedPlan(Record):
 
 class CreateTask(CostlyTask):
     KIND = "vm.create"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="machine.id", makes="vm"),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="create",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     machine: Vm
     start: bool
     note: Annotated[str, OMITTED_IF_EMPTY] = ""
@@ -77,6 +95,23 @@ class CreateTask(CostlyTask):
 
 class DeleteTask(CostlyTask):
     KIND = "vm.delete"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="delete",
+            pools="not scrapped",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=True,
+        ),
+    )
     id: str
     force: bool = True
     trash: Annotated[bool, OMITTED_IF_EMPTY] = False
@@ -112,7 +147,7 @@ class VmProvisioner:
         self._power = host.power
         self._tasks = host.tasks
         host.tasks.register(CreateTask, self._run_create_task)
-        host.tasks.register(DeleteTask, self._run_delete_task, despite_rollback=True)
+        host.tasks.register(DeleteTask, self._run_delete_task)
         host.tasks.register_undo(UndoCreate, self._undo_create)
 
     async def admit(self, plan: CreatePlan) -> AdmittedPlan:
