@@ -115,6 +115,12 @@ class Task(Stored):
         """What the task needs and does while it holds a VM."""
         return holding_of(self.kind)
 
+    def reads(self, id: str) -> bool:
+        """Return whether the task reads the disks of the VM *id* without holding it."""
+        return (reading := self.traits.reads) is not None and self.arguments.get(
+            reading.id_at
+        ) == id
+
     def resource(self) -> responses.TaskResource | None:
         """Return what the task makes or works on."""
         return resource_of_task(

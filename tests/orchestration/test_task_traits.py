@@ -2,9 +2,8 @@
 
 import pytest
 
-from novacron.orchestration.host import claim_rules, pool_evidence, unfinished_disks
-from novacron.orchestration.outages import interruptions
-from novacron.orchestration.vms import agent, disk_guard, power_commands, stalled_guests, views
+from novacron.orchestration.host import claim_rules
+from novacron.orchestration.vms import disk_guard, power_commands, stalled_guests, views
 from novacron.tasks import kinds
 from novacron.tasks.traits import DERIVED_ID, Resource
 from novacron.tasks.visibility import project_of_task
@@ -161,33 +160,31 @@ def results_of(kind):
         kinds.traits_of(kind).resource or Resource("", "", None),
     )
     traits, holding = kinds.traits_of(kind), kinds.holding_of(kind)
+    purpose = holding.needs_whole_disks
     projects = {project_of_task(kind, subject) for subject in ("web", "shop_web")}
     results = {
         "takes no slot in the queue": not traits.takes_slot,
         "runs despite a pending rollback": holding.despite_rollback,
         f"claims as {use.value}": use is not claim_rules.Use.CHANGE,
-        "runs beside a view": kind in claim_rules.BESIDE_VIEW,
-        "runs although QEMU keeps a view": use is claim_rules.Use.LAUNCH or kind == "vm.delete",
+        "runs beside a view": not holding.displaces_view,
+        "runs although QEMU keeps a view": holding.runs_with_hung_qemu,
         "yields to fail-over": claim_rules.yields_to_failover(kind),
         "keeps fail-over": claim_rules.keeps_failover(kind, None),
-        "needs no pool": kind in agent.WITHOUT_POOL,
-        "needs no pool that was given up": kind in agent.WITHOUT_GIVEN_UP_POOL,
-        "gives up scrapped pools": kind in agent.DELETIONS,
-        "runs while the disks are copied": kind in unfinished_disks.HARMLESS_TASKS
-        or kind in agent.WITHOUT_POOL,
-        f"is refused then as: {unfinished_disks._PURPOSES.get(kind, '').format('web')}": kind
-        in unfinished_disks._PURPOSES,
-        "is cancelled without a link": kind in interruptions.WITHOUT_LINK,
-        "is cancelled without a pool": kind in interruptions.WITHOUT_POOL,
+        "needs no pool": holding.pools == "none",
+        "needs no pool that was given up": holding.pools in ("not given up", "not scrapped"),
+        "gives up scrapped pools": holding.pools == "not scrapped",
+        "runs while the disks are copied": not purpose or holding.pools == "none",
+        f"is refused then as: {str(purpose).format('web')}": isinstance(purpose, str),
+        "is cancelled without a link": "link" in traits.cancelled_without,
+        "is cancelled without a pool": "pool" in traits.cancelled_without,
         "leaves the VM off": holding.leaves_vm_off,
         "ends the guest": kind in power_commands._ENDING,
         "starts the guest": kind in power_commands._STARTING,
-        "runs on an unfit guest": kind in stalled_guests._ENDING_TASKS
-        or kind in agent.WITHOUT_POOL,
+        "runs on an unfit guest": kind in stalled_guests._ENDING_TASKS or holding.pools == "none",
         "needs a pause to last": kind in disk_guard.RUN_STATE_TASKS,
         "hands the VM over": kind in power_commands._MIGRATING,
         "is part of a migration": holding.migrates,
-        "may lack the VM's files": kind in pool_evidence.INCOMPLETE_DURING,
+        "may lack the VM's files": holding.may_lack_files,
         f"shows as {views._STATE_BY_TASK.get(kind)}": kind in views._STATE_BY_TASK,
         f"balancing waits for {traits.delays_balancing}": traits.delays_balancing,
         "is hidden from all members": projects == {None},

@@ -28,7 +28,7 @@ from novacron.orchestration.backups.schedule_index import ScheduleIndex
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
-from novacron.orchestration.host.claim_rules import BACKUP_KIND, Use, snapshot_name
+from novacron.orchestration.host.claim_rules import Use, snapshot_name
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.networks.topology import NetworkTopology
@@ -60,7 +60,7 @@ OUTLINE_SECONDS: Final = 5.0
 
 
 class BackupTask(TaskArguments):
-    KIND = BACKUP_KIND
+    KIND = "backup.create"
     TRAITS = Traits(
         resource=Resource("backup", id_at="", makes="backup"),
         visible_to="project",

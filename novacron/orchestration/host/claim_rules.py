@@ -8,6 +8,8 @@ from __future__ import annotations
 import enum
 from typing import TYPE_CHECKING, Final
 
+from novacron.tasks.kinds import holding_of
+
 if TYPE_CHECKING:
     from novacron.vm.spec import Vm
 
@@ -75,18 +77,6 @@ _TABLE: Final = {
 }
 # fmt: on
 
-BACKUP_KIND: Final = "backup.create"
-"""The kind of the task that reads a backup's snapshot."""
-_TASK_USES: Final = {
-    **dict.fromkeys(("site.prepare", "site.cleanup"), Use.ROUND_TASK),
-    **dict.fromkeys(("backup.prepare", "backup.cleanup"), Use.BACKUP_TASK),
-    **dict.fromkeys(("vm.start", "vm.stop", "vm.restart"), Use.LAUNCH),
-    "vm.grow": Use.LAUNCH,  # It too changes only the process, so fail-over stays in force.
-}
-BESIDE_VIEW: Final = frozenset(
-    {"vm.nic.add", "vm.nic.remove", "vm.cdrom.change", "vm.disk.limit", "vm.grow"}
-)
-"""These changes touch no disk's volumes or block nodes, so a view outlasts them."""
 _PREFIXES: Final = {Use.ROUND: "site-", Use.BACKUP: "backup-", Use.EXPORT: "export-"}
 
 
@@ -95,8 +85,13 @@ def verdict(newcomer: Use, holder: Use) -> Verdict:
 
 
 def use_of_task(kind: str) -> Use:
-    """Return the claim of a task that holds a VM. A new kind gets the strictest."""
-    return _TASK_USES.get(kind, Use.CHANGE)
+    """Return the row and column of a task that holds a VM, which follow from its traits."""
+    holding = holding_of(kind)
+    if holding.failover == "stays":
+        return Use.LAUNCH
+    if holding.failover == "yields":
+        return Use.ROUND_TASK
+    return Use.BACKUP_TASK if holding.is_brief else Use.CHANGE
 
 
 def snapshot_name(reader: Use, id: str) -> str:

@@ -15,8 +15,6 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.host.claim_rules import (
-    BACKUP_KIND,
-    BESIDE_VIEW,
     BRIEF_TASKS,
     Use,
     Verdict,
@@ -106,13 +104,13 @@ class DiskClaims:
         """Give the disks to a *task* whose turn in the queue has come."""
         if replication := self._displaced_replication(use_of_task(task.kind)):
             await replication.pause_for_task(id)
-        if task.kind in BESIDE_VIEW:
+        if not task.holding.displaces_view:
             return
         await self.end_view(id, f"task {task.kind}")
         try:
             await self._remove_filters(id)
         except VmError:
-            if use_of_task(task.kind) is not Use.LAUNCH and task.kind != "vm.delete":
+            if not task.holding.runs_with_hung_qemu:
                 raise  # A hung QEMU must remain stoppable, but its disks must not be changed.
 
     @contextlib.contextmanager
@@ -242,7 +240,8 @@ class DiskClaims:
     async def _cancel_backups(self, id: str) -> None:
         """Cancel a VM's backups, and wait until their snapshots are deleted."""
         for task in reversed(self._tasks.unfinished()):
-            if task.kind == BACKUP_KIND and task.arguments["vm"] == id:
+            reads = task.traits.reads
+            if reads and Use(reads.reader) is Use.BACKUP and task.reads(id):
                 with contextlib.suppress(VmConflictError):
                     await self._tasks.cancel(task.id)
         for task in self._tasks.active(id):

@@ -17,10 +17,6 @@ from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.volumes import directory_of
 
 PEER_TIMEOUT_SECONDS = 5.0
-INCOMPLETE_DURING = frozenset(
-    {"vm.create", "vm.clone", "vm.import", "vm.import.foreign", "vm.delete"}
-)
-"""Tasks during which a VM has a record, but perhaps no files."""
 
 
 class NodeEvidence:
@@ -41,8 +37,8 @@ class NodeEvidence:
         for vm in self._inventory.vms.values():
             if not any(disk.pool == pool and drive_of(disk).writable for disk in vm.disks):
                 continue
-            active = {task.kind for task in self._tasks.active(vm.id)}
-            if not vm.is_arriving and INCOMPLETE_DURING.isdisjoint(active):
+            is_incomplete = any(task.holding.may_lack_files for task in self._tasks.active(vm.id))
+            if not vm.is_arriving and not is_incomplete:
                 found[directory_of(vm.id)] = f"the VM {vm.name}"
         return found
 

@@ -14,7 +14,6 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
-from novacron.orchestration.host.claim_rules import BACKUP_KIND
 from novacron.tasks.queue import Task
 from novacron.tasks.record import ENDED
 from novacron.vm.errors import VmUnavailableError
@@ -25,18 +24,6 @@ GRACE_SECONDS: Final = 30.0
 """While the VM's pools work, a task has that long to finish."""
 CANCEL_SECONDS: Final = 1.0
 
-_EXPORT_KIND: Final = "vm.export"
-WITHOUT_LINK: Final = frozenset({"vm.snapshot", "vm.clone", "vm.disk.move", _EXPORT_KIND})
-"""They can take hours, and their rollback has the pools."""
-WITHOUT_POOL: Final = frozenset(
-    {"vm.start", "vm.restart", "vm.migrate", "vm.clone", "vm.disk.add"}
-    | {"vm.snapshot", "vm.snapshot.delete", "vm.merge", "vm.clean_up"}
-    | {"backup.prepare", "site.prepare", "vm.export.prepare"}
-    | {"backup.cleanup", "site.cleanup", "vm.export.cleanup"}
-)
-"""At each of their steps, the VM's record leads to all of the guest's writes. So the VM can leave
-although their rollback has to wait for the pool."""
-
 
 class Interruptions:
     def __init__(self, host: Host) -> None:
@@ -45,20 +32,18 @@ class Interruptions:
 
     def _tasks_of(self, id: str) -> list[Task]:
         """Include the backups and exports, which read a snapshot without holding the VM."""
-        keys = {BACKUP_KIND: "vm", _EXPORT_KIND: "id"}
         return [
             task
             for task in self._tasks.unfinished()
-            if task.state not in ENDED
-            and (id in task.holds or task.arguments.get(keys.get(task.kind, "")) == id)
+            if task.state not in ENDED and (id in task.holds or task.reads(id))
         ]
 
     def cancellable(self, vm: Vm, lost_pools: Collection[str]) -> list[Task]:
         """Return the tasks that may be cancelled, so that *vm* can leave."""
         if vm.is_migrating:
             return []  # The other node may be running it.
-        kinds = WITHOUT_POOL if lost_pools else WITHOUT_LINK
-        return [task for task in self._tasks_of(vm.id) if task.kind in kinds]
+        loss = "pool" if lost_pools else "link"
+        return [task for task in self._tasks_of(vm.id) if loss in task.traits.cancelled_without]
 
     async def cancel(self, tasks: Sequence[Task], why: str, lost_pools: Collection[str]) -> None:
         """Make *tasks* fail, without waiting for their rollback."""

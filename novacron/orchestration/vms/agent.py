@@ -40,15 +40,6 @@ Doubles on each repeat, so that a nearly full pool does not make the VM flap."""
 MAX_DOUBLINGS = 6
 TRIM_INTERVAL_SECONDS = 10.0
 
-WITHOUT_POOL = frozenset({"vm.stop", "vm.settle"})
-"""Task kinds that run even if one of the VM's pools is unavailable."""
-DELETIONS = frozenset({"vm.delete", "vm.snapshot.delete"})
-WITHOUT_GIVEN_UP_POOL = DELETIONS | (
-    {"vm.disk.remove", "vm.cdrom.change", "trash.purge"}
-    | {"vm.merge", "vm.clean_up", "vm.export.cleanup"}
-)
-"""Task kinds that remove things, and so run even if one of the VM's pools was given up."""
-
 
 class Agent:
     def __init__(
@@ -115,12 +106,12 @@ class Agent:
             await self._power.wait_automatic_start(id)
             # Also that of a fail-over: the task would change the disks as those of a stopped VM.
             await self._power.wait_launched(id)
-            if (vm := self._inventory.vms.get(id)) and task.kind not in WITHOUT_POOL:
+            if (vm := self._inventory.vms.get(id)) and task.holding.pools != "none":
                 unfinished_disks.check_task(task, vm)
-                if task.kind in DELETIONS:
+                if task.holding.pools == "not scrapped":
                     await self._give_up_scrapped_pools(vm)
                 needed = pools_of(vm, self._inventory.images)
-                if task.kind in WITHOUT_GIVEN_UP_POOL:
+                if task.holding.pools != "all":
                     needed -= self._pools.given_up
                 if task.state in ENDED and (absent := self._pools.absence_error(needed)):
                     # A rollback's retries must not hold the VM while a hung pool times out.

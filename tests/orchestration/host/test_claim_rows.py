@@ -8,7 +8,6 @@ import pytest
 import trio
 import trio.testing
 
-from novacron.orchestration.host import claim_rules
 from novacron.orchestration.host.claim_rules import (
     READERS,
     TASKS,
@@ -22,6 +21,7 @@ from novacron.orchestration.shutdown import local
 from novacron.orchestration.shutdown.calls import GuestsRequest
 from novacron.orchestration.storage.requests import DeleteSnapshot
 from novacron.tasks.kinds import traits_of
+from novacron.tasks.kinds_snapshot import SNAPSHOT
 from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.storage.drivers import driver_for
@@ -36,7 +36,7 @@ from tests.waiting import DEADLINE
 
 uses = test_claim_pairs.uses
 
-KINDS = (*claim_rules._TASK_USES, "vm.any_other")
+KINDS = (*(kind for kind in SNAPSHOT if use_of_task(kind) is not Use.CHANGE), "vm.any_other")
 QUEUED = (Use.ROUND, Use.BACKUP, Use.EXPORT, Use.MERGE, Use.MOVE, Use.DRAIN)
 """Besides the tasks themselves, the uses that begin with a task that holds the VM."""
 
