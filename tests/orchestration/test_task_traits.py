@@ -3,7 +3,7 @@
 import pytest
 
 from novacron.orchestration.host import claim_rules
-from novacron.orchestration.vms import disk_guard, power_commands, stalled_guests, views
+from novacron.orchestration.vms import views
 from novacron.tasks import kinds
 from novacron.tasks.traits import DERIVED_ID, Resource
 from novacron.tasks.visibility import project_of_task
@@ -178,14 +178,15 @@ def results_of(kind):
         "is cancelled without a link": "link" in traits.cancelled_without,
         "is cancelled without a pool": "pool" in traits.cancelled_without,
         "leaves the VM off": holding.leaves_vm_off,
-        "ends the guest": kind in power_commands._ENDING,
-        "starts the guest": kind in power_commands._STARTING,
-        "runs on an unfit guest": kind in stalled_guests._ENDING_TASKS or holding.pools == "none",
-        "needs a pause to last": kind in disk_guard.RUN_STATE_TASKS,
-        "hands the VM over": kind in power_commands._MIGRATING,
+        "ends the guest": holding.ends_guest,
+        "starts the guest": holding.starts_guest,
+        "runs on an unfit guest": holding.ends_guest or holding.pools == "none",
+        "needs a pause to last": holding.relies_on_pause,
+        "hands the VM over": holding.hands_over,
         "is part of a migration": holding.migrates,
         "may lack the VM's files": holding.may_lack_files,
-        f"shows as {views._STATE_BY_TASK.get(kind)}": kind in views._STATE_BY_TASK,
+        f"shows as {views._STATE_BY_EFFECT.get(holding.effect)}": holding.effect
+        in views._STATE_BY_EFFECT,
         f"balancing waits for {traits.delays_balancing}": traits.delays_balancing,
         "is hidden from all members": projects == {None},
         "is hidden from members of default": projects == {None, "shop"},

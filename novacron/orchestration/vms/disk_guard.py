@@ -25,6 +25,7 @@ from novacron.orchestration.host import Host
 from novacron.pacing import stalls
 from novacron.pacing.retry import seconds_to_tick
 from novacron.parsing.text import format_size
+from novacron.tasks.kinds import holding_of
 from novacron.units import GIB
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmCapacityError, VmError
@@ -44,8 +45,6 @@ STEP_TIMEOUT_SECONDS: Final = 2.0
 """A hung pool or QEMU must not keep the reserve from the node."""
 SHUTDOWN_GRACE_SECONDS: Final = 30.0
 """A guest must run to shut down. The request is repeated for as long as someone waits."""
-RUN_STATE_TASKS: Final = frozenset({"vm.snapshot", "vm.restore", "vm.migrate", "vm.settle"})
-"""Task kinds that rely on a paused VM staying paused."""
 
 _free = Gauge("novacron_disk_free_bytes", "Free space on the data directory's file system.")
 _full = Gauge("novacron_disk_full", "1 while the data directory's file system is full.")
@@ -214,7 +213,7 @@ class DiskGuard:
         if guest not in self._marked:
             return
         if guest.paused_for_space:
-            if self.holds_back(vm) or self._tasks.busy(vm.id) in RUN_STATE_TASKS:
+            if self.holds_back(vm) or holding_of(self._tasks.busy(vm.id)).relies_on_pause:
                 return
             if not self._power.is_in_use(guest):
                 return

@@ -109,11 +109,6 @@ class _MaybeForced(Stored):
     force: bool = True
 
 
-_STARTING = (StartTask.KIND, RestartTask.KIND)
-_ENDING = (StopTask.KIND, RestartTask.KIND, "vm.delete")
-_MIGRATING = ("vm.migrate", "vm.settle")
-
-
 class VmPowerCommands:
     """Sets a VM's desired power state and brings the VM into it."""
 
@@ -242,7 +237,7 @@ class VmPowerCommands:
     ) -> None:
         def is_forced_stop_queued() -> bool:
             return any(
-                task.kind in _ENDING and _MaybeForced.model_validate(task.arguments).force
+                task.holding.ends_guest and _MaybeForced.model_validate(task.arguments).force
                 for task in self._tasks.active(vm.id)
             )
 
@@ -271,7 +266,7 @@ class VmPowerCommands:
         await self._terminate_qemu(id)
         if vm := self._inventory.vms.get(id):
             await self._save_desired_power_state(context, vm, "stopped")
-        elif any(task.kind in _MIGRATING for task in earlier):
+        elif any(task.holding.hands_over for task in earlier):
             raise VmConflictError(
                 f"{context.task.subject} has migrated to another node and may be running there",
                 remedy=f"repeat the stop: novacron vm stop --force {context.task.subject}",
@@ -286,7 +281,7 @@ class VmPowerCommands:
 
         async with trio.open_nursery() as nursery:
             for task in tasks:
-                if task.kind in _STARTING:
+                if task.holding.starts_guest:
                     nursery.start_soon(cancel_task_if_active, task)
 
     async def _terminate_qemu(self, id: str) -> None:
@@ -297,7 +292,7 @@ class VmPowerCommands:
     def _check_no_handover(self, id: str) -> None:
         """Refuse a forced stop during a migration hand-over: the VM may run on the destination."""
         vm = self._inventory.vms.get(id)
-        if vm is not None and any(task.kind in _MIGRATING for task in self._tasks.active(id)):
+        if vm is not None and any(task.holding.hands_over for task in self._tasks.active(id)):
             check_not_handed_over(vm)
 
     async def _save_desired_power_state(

@@ -20,10 +20,10 @@ from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.hooks import Hooks
-from novacron.orchestration.vms.disk_guard import RUN_STATE_TASKS
 from novacron.orchestration.watches import watch_events
 from novacron.pacing import stalls
 from novacron.pacing.retry import backoff_delay
+from novacron.tasks.kinds import holding_of
 from novacron.tasks.queue import Task
 from novacron.tasks.record import ENDED
 from novacron.vm.devices.registry import drive_of
@@ -48,7 +48,6 @@ RESUME_SECONDS: Final = 15.0
 """For an attempt that an operator or a pool's own loop waits for."""
 RESTART_INTERVAL_SECONDS: Final = 300.0
 """A VM that fails again sooner stays paused meanwhile: the restart has not helped."""
-_ENDING_TASKS: Final = ("vm.restart", "vm.delete")
 
 
 class _Attempts:
@@ -173,14 +172,14 @@ class StalledGuests:
         if guest is None or not guest.disk_errors.failed:
             return
         await self._confirm_owner(vm, guest)
-        if guest.disk_errors.why_unfit and task.kind not in _ENDING_TASKS:
+        if guest.disk_errors.why_unfit and not task.holding.ends_guest:
             raise VmConflictError(
                 f"{vm.name} needs a restart after an I/O error",
                 why=guest.disk_errors.why_unfit,
                 remedy=f"novacron vm restart --force {vm.name}",
             )
         # The next node would know neither why the guest is paused nor that writes may be lost.
-        if task.kind == "vm.migrate" and task.state not in ENDED and guest.disk_errors.failed:
+        if task.holding.effect == "send" and task.state not in ENDED and guest.disk_errors.failed:
             raise VmConflictError(
                 f"cannot migrate {vm.name}",
                 why=f"it is paused by an {_describe(vm, guest)}",
@@ -211,7 +210,7 @@ class StalledGuests:
             why = "it is migrating or has stopped"
         elif guest.freeze_reason:
             why = guest.freeze_reason
-        elif kind in RUN_STATE_TASKS:
+        elif holding_of(kind).relies_on_pause:
             why = f"the task {kind} is running"
         elif now.importing is not None and now.importing.halted:
             why = "its import was halted"

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Never, cast
 from novacron.orchestration.host.hooks import LiveRestores
 from novacron.orchestration.host.power import VmPower
 from novacron.parsing.project_names import project_of
+from novacron.tasks.kinds import holding_of
 from novacron.vm.devices.boot_order import boot_name
 from novacron.vm.devices.nic import nic_of
 from novacron.vm.networks.trunks import format_trunk
@@ -40,16 +41,13 @@ if TYPE_CHECKING:
         taken_why: Never
 
 
-_STATE_BY_TASK: dict[str, responses.VmState] = {
-    "vm.create": "creating",
-    "vm.clone": "creating",
-    "vm.import": "creating",
-    "vm.import.foreign": "creating",
-    "vm.delete": "deleting",
-    "vm.start": "starting",
-    "vm.stop": "stopping",
+_STATE_BY_EFFECT: dict[str, responses.VmState] = {
+    "create": "creating",
+    "delete": "deleting",
+    "start": "starting",
+    "stop": "stopping",
 }
-"""The state shown for a stopped VM while a task works on it."""
+"""The state shown for a stopped VM, by the effect of the task that holds it."""
 _SETTING_NAMES = {
     listed: [name for name, one in SETTINGS.items() if one.setting.listed == listed]
     for listed in (True, False)
@@ -65,7 +63,7 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.Vm
         "id": vm.id,
         "name": vm.name,
         "project": project_of(vm.name),
-        "state": guest.state if guest else _STATE_BY_TASK.get(busy, "stopped"),
+        "state": guest.state if guest else _STATE_BY_EFFECT.get(holding_of(busy).effect, "stopped"),
         "why": guest.why_with_pool(vm) if guest else state.waiting,
         "image": vm.image,
         "addresses": _addresses(vm, guest),
