@@ -130,7 +130,7 @@ PINNED = {
     "runs on an unfit guest": "vm.delete vm.restart vm.settle vm.stop",
     "runs while the disks are copied": """
         backup.detach backup.plug backup.release backup.restore source.take vm.adopt
-        vm.cdrom.change vm.clean_up vm.delete vm.disk.add vm.disk.limit vm.forget vm.grow vm.merge
+        vm.cdrom.change vm.clean_up vm.delete vm.disk.add vm.disk.limit vm.grow vm.merge
         vm.nic.add vm.nic.remove vm.recover vm.restart vm.settle vm.start vm.stop
     """,
     "shows as creating": """

@@ -90,15 +90,7 @@ class ForgetTask(TaskArguments):
         delays_balancing="",
         cancelled_without=(),
         reads=None,
-        holds=Holding(
-            effect="none",
-            pools="all",
-            needs_whole_disks=False,
-            displaces_view=True,
-            failover="suspended",
-            is_brief=False,
-            despite_rollback=False,
-        ),
+        holds=None,
     )
     id: str
 
