@@ -114,8 +114,8 @@ PINNED = {
     "needs a pause to last": "vm.migrate vm.restore vm.settle vm.snapshot",
     "needs no pool": "vm.settle vm.stop",
     "needs no pool that was given up": """
-        trash.purge vm.cdrom.change vm.clean_up vm.delete vm.disk.remove vm.export.cleanup
-        vm.merge vm.snapshot.delete
+        backup.cleanup site.cleanup trash.purge vm.cdrom.change vm.clean_up vm.delete
+        vm.disk.remove vm.export.cleanup vm.merge vm.snapshot.delete
     """,
     "runs although QEMU keeps a view": """
         vm.delete vm.grow vm.restart vm.start vm.stop

@@ -114,7 +114,7 @@ class DeleteBackupSnapshot(DeleteExportSnapshot):
         reads=None,
         holds=Holding(
             effect="none",
-            pools="all",
+            pools="not given up",
             needs_whole_disks=True,
             displaces_view=True,
             failover="suspended",
@@ -156,7 +156,7 @@ class DeleteSiteSnapshot(DeleteExportSnapshot):
         reads=None,
         holds=Holding(
             effect="none",
-            pools="all",
+            pools="not given up",
             needs_whole_disks=True,
             displaces_view=True,
             failover="yields",

@@ -28,7 +28,7 @@ from tests.orchestration.images.conftest import ANN
 from tests.orchestration.qemu_host import MIB, bring, create, do, empty_trash, failure, state, until
 from tests.orchestration.sharing import cluster_of
 from tests.vm.disk_files import raw_disk
-from tests.vm_names import id_of
+from tests.vm_names import id_of, vm_named
 from tests.waiting import DEADLINE
 
 HINT = "novacron pool give-up old"
@@ -138,6 +138,24 @@ async def test_a_running_vm_with_a_lost_snapshot_works_and_is_deleted(host, old)
         for name in ("db", "copy"):
             await do(parts, parts.vms.delete, DeleteVm(vm=name, force=True))
         assert list(local.iterdir()) == []
+
+
+@pytest.mark.parametrize("name", ["export-1", "backup-1", "site-1"])
+async def test_a_temporary_snapshot_is_deleted_after_another_pool_was_given_up(host, old, name):
+    async with host.running() as parts:
+        await create(parts, "db", start=False)
+        await do(parts, parts.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB, pool="old"))
+        vm, snapshots = vm_named(parts.inventory, "db"), parts.temporary_snapshots
+        async with snapshots.reading(vm, name):
+            await snapshots.create(vm, name, "test")
+            unplug(old)
+            await give_up(parts)
+        await until(lambda: not parts.tasks.active(vm.id), "the deletion")
+        assert [task["error"] for task in parts.tasks.list() if task["error"]] == []
+        assert not vm_named(parts.inventory, "db").snapshots
+        await do(parts, parts.disks.remove, RemoveDisk(vm="db", disk="data"))
+        await empty_trash(parts)
+        await assert_clean(parts)
 
 
 async def test_snapshots_in_a_scrapped_pool_hold_up_no_deletion(host, old):
