@@ -45,7 +45,7 @@ class Holding(Record):
     ]
     """What the task does to the VM's life. The properties below say what follows from that.
 
-    ``create``: the VM has a record, and is shown as being created, before it has its files.
+    ``create``: the VM is shown as being created, and may have its record before its files.
     ``pause``: the task may pause the guest for a while.
     ``send``, ``settle``, ``receive``: it migrates the VM away, decides an unfinished hand-over, or
     takes the VM in.

@@ -12,13 +12,21 @@ from docs.generate import tasks as generator
 from novacron.orchestration.host.claim_rules import Use, Verdict, use_of_task, verdict
 from novacron.tasks import traits
 from novacron.tasks.kinds_snapshot import SNAPSHOT
-from novacron.tasks.record import TaskArguments
+from novacron.tasks.record import Task, TaskArguments
 from tests.architecture.tree import ROOT, python_files
 from tests.tasks.plain_traits import PLAIN
 from tests.waiting import DEADLINE
 
 NAME_OPERATIONS = ("api/", "cli/", "security/access/", "orchestration/selftest/")
 """Many operations have the name of the task that they start, and these packages list operations."""
+CLIENTS = {
+    "novacron/cli/cluster/maintain/checks.py": 1,
+    "novacron/cli/declarative/cluster.py": 1,
+    "novacron/cli/sites/recovery.py": 1,
+    "novacron/cli/task_progress.py": 1,
+    "novacron/cli/vm/migrate.py": 1,
+}
+"""How often these commands name a kind. Like any client of the API, they read its results by kind."""
 
 
 def named_kinds(source: str, *, names_operations: bool = False) -> list[int]:
@@ -75,7 +83,8 @@ def test_no_module_keeps_names_of_tasks() -> None:
         if may_name and ROOT / path != generator.SNAPSHOT:
             names_operations = str(path).removeprefix("novacron/").startswith(NAME_OPERATIONS)
             lines = named_kinds(source, names_operations=names_operations)
-            found += [f"{path}:{line}" for line in lines]
+            if len(lines) != CLIENTS.get(str(path), 0):
+                found.append(f"{path}: lines {lines}")
     assert not found, "ask for a trait instead; see novacron/tasks/traits.py"
 
 
@@ -149,3 +158,20 @@ def test_a_task_that_needs_no_pool_needs_no_whole_disks() -> None:
     for kind, task in generator.task_classes().items():
         if (holds := task.TRAITS.holds) and holds.pools == "none":
             assert not holds.needs_whole_disks, kind
+
+
+def test_each_task_tells_the_audit_log_which_vms_it_brings() -> None:
+    vms = [{"id": "taken", "is_skipped": False}, {"id": "skipped", "is_skipped": True}]
+    task = Task(kind="any", holds=("first", "second"), arguments={"vms": vms, "restore": "parent"})
+    classes = generator.task_classes()
+    facts = {kind: facts for kind in classes if (facts := classes[kind].audit_facts(task))}
+    arrivals = ("vm.create", "vm.import", "vm.import.foreign", "vm.recover", "vm.adopt")
+    assert facts == {
+        **{kind: {"id": "first"} for kind in (*arrivals, "backup.restore")},
+        **{kind: {"new_id": "first"} for kind in ("vm.clone", "replica.clone")},
+        "trash.restore": {"new_id": "second"},
+        "source.import": {"ids": ["taken"]},
+    }
+    assert not classes["trash.restore"].audit_facts(Task(kind="any", holds=("first",)))
+    audited = {kind: classes[kind].audited_task(task) for kind in classes}
+    assert audited == dict.fromkeys(classes, task.id) | {"backup.restore_live": "parent"}
