@@ -32,7 +32,7 @@ def inherited_tasks() -> None:
     """A new team sees the tasks of a deleted project of the same name."""
     from novacron.security.access.scope import ProjectScope
 
-    _replace(ProjectScope, "_predates", lambda self, project, at: False)
+    _replace(ProjectScope, "predates", lambda self, project, at: False)
 
 
 def own_ancestor() -> None:
