@@ -89,14 +89,6 @@ class VmPower:
         """Return the run state of a VM. One that this node does not know is stopped."""
         return self._states.get(id)
 
-    # The views from here to all_guests go with their last readers.
-    @property
-    def guests(self) -> dict[str, Guest]:
-        return {guest.id: guest for guest in self.all_guests()}
-
-    def running_guest(self, id: str) -> Guest | None:
-        return self.state(id).running_guest
-
     def all_guests(self) -> list[Guest]:
         """Return every supervised QEMU, also those that have only opened a VM's disks."""
         return [guest for state in self._states.all().values() if (guest := state.guest)]

@@ -67,7 +67,7 @@ class Agent:
             "resume VMs that ran out of space",
             self._resume_out_of_space_vm,
             keys=lambda: [
-                id for id, guest in host.power.guests.items() if guest.full_disk is not None
+                guest.id for guest in host.power.all_guests() if guest.full_disk is not None
             ],
             resync=SPACE_POLL_SECONDS,
         )
@@ -132,7 +132,7 @@ class Agent:
 
     async def _resume_out_of_space_vm(self, id: str) -> None:
         """Resume a VM that was paused by a full pool once that has free space."""
-        vm, guest = self._inventory.vms.get(id), self._power.guests.get(id)
+        vm, guest = self._inventory.vms.get(id), self._power.state(id).guest
         # A VM in migration hand-over may already be running on the destination.
         if vm is not None and guest is not None and not vm.is_leaving:
             await self._resume_if_space_free(vm, guest)
@@ -165,9 +165,9 @@ class Agent:
 
     async def _trim_logs(self, key: str) -> float:
         """Trim console and QEMU logs, which a guest can grow without limit."""
-        for id in list(self._power.guests):
+        for guest in self._power.all_guests():
             for name in (CONSOLE_LOG, error_log.FILE_NAME):
-                path = self._hypervisor.directory(id) / name
+                path = self._hypervisor.directory(guest.id) / name
                 with contextlib.suppress(OSError):
                     await trio.to_thread.run_sync(console_log.trim, path)
         return TRIM_INTERVAL_SECONDS

@@ -266,7 +266,7 @@ class VmProvisioner:
             return
         vm = self._inventory.get(arguments.id)
         check_unprotected(vm, f"delete {vm.name}")
-        if vm.id in self._power.guests and not arguments.force:
+        if self._power.state(vm.id).has_qemu and not arguments.force:
             raise VmConflictError(
                 f"cannot delete {vm.name}",
                 why=f"{vm.name} was started while this task was queued",
