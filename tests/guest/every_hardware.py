@@ -63,7 +63,7 @@ async def test_a_guest_finds_the_flags_added_to_a_named_model(host, model):
 )
 async def test_a_guest_of_terabytes_finds_its_memory_and_devices(host, board, gib):
     async with host.running(accelerator="tcg") as parts:
-        parts.admission.memory_limit_bytes = MAX_MEMORY_BYTES
+        parts.admission.capacity.memory_limit_bytes = MAX_MEMORY_BYTES
         # To manage all of it, Linux would write to a 64th.
         size = {"memory_bytes": gib * GIB, "append": f"{APPEND} mem=1G"}
         await boot_and_compare(parts, "x86-64-v2", **BOARDS[board], **size)

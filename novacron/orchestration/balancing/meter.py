@@ -209,7 +209,7 @@ class LoadMeter:
             }
             saved = _Saved(
                 sampled_at=self._sampled_at or 0.0,
-                cpus=self._cpus or self._host.admission.cpus,
+                cpus=self._cpus or self._host.admission.capacity.cpus,
                 pressure=self._pressure,
                 other=self._other._asdict(),
                 vms=vms,

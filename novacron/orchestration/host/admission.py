@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import enum
 import logging
-import os
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -27,21 +26,19 @@ from novacron.orchestration.host.failover_checks import (
     check_replicable,
     recovery_blocker,
 )
+from novacron.orchestration.host.guest_capacity import GuestCapacity
 from novacron.orchestration.host.guest_networks import Availability, networks_of
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.host.memory_needs import describe_need, needed_bytes
 from novacron.orchestration.host.mixed_releases import MixedReleases
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.host.ports import check_ports
 from novacron.orchestration.host.projects import ProjectGuard
 from novacron.orchestration.host.record_size import check_record_growth
-from novacron.parsing.text import format_count, format_size
 from novacron.record import Record
 from novacron.vm.cloud_init.seed import seed_files
 from novacron.vm.devices.registry import check_host, devices_of, validate_devices
 from novacron.vm.errors import (
-    VmCapacityError,
     VmConflictError,
     VmInvalidError,
     VmNotFoundError,
@@ -50,7 +47,6 @@ from novacron.vm.errors import (
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.networks import tap
 from novacron.vm.qemu.address_space import check_bootable
-from novacron.vm.qemu.allowances import guest_capacity_bytes
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import check_machine_type
@@ -86,6 +82,8 @@ _NAMING = _NEW | {Purpose.IMPORT, Purpose.EDIT}
 """Operations that may assign a name. A duplicate name never blocks a start or a migration."""
 _CHARGED = _NAMING | {Purpose.RESTORE}
 """Operations that the VM's project may refuse. It never keeps a VM from starting or moving."""
+_SIZING = frozenset({Purpose.CREATE, Purpose.EDIT, Purpose.IMPORT})
+"""Operations whose commands have the options --memory and --cpus."""
 _RESUMING = frozenset({Purpose.START, Purpose.RESTORE, Purpose.FAIL_OVER})
 """Operations for which RAM alone must fit. An upgrade or a grown disk must not keep a VM down."""
 
@@ -137,14 +135,8 @@ class VmAdmission:
         self._hypervisor = hypervisor
         self._hooks = hooks
         self.names = VmNameGuard(inventory, hooks)
-        self.migration_bytes = 0
+        self.capacity = GuestCapacity(settings)
         self._starting: dict[str, Vm] = {}
-        host = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-        self.memory_bytes = host
-        for_guests = guest_capacity_bytes(host - settings.reserved_memory_bytes)
-        self.memory_limit_bytes = max(0, int(for_guests * settings.memory_overcommit))
-        self.cpus = len(os.sched_getaffinity(0))
-        self.cpu_limit = int(self.cpus * settings.cpu_overcommit)
 
     async def admit(
         self,
@@ -229,9 +221,9 @@ class VmAdmission:
             except NovaCronError as exc:
                 found.append(exc)
 
-        for check_size in (self._check_memory_size, self._check_vcpu_count):
+        for check_size in (self.capacity.check_memory_size, self.capacity.check_vcpu_count):
             with noting():
-                check_size(vm, Purpose.START)
+                check_size(vm, needs_edit=True)
         if not found:
             with noting():
                 await self._check_memory_and_vcpus(request)
@@ -268,7 +260,7 @@ class VmAdmission:
         check_host(vm, self._settings.bridges)
         self._hypervisor.pci.check_configured(vm, f"cannot run {vm.name}")
         self.networks.check_now(vm, f"cannot run {vm.name}", arriving=True)
-        self.check_size(vm)
+        self.capacity.check_size(vm)
 
     def check_new(self, name: str) -> None:
         """Raise VmConflictError if the node is cordoned or the VM name is taken."""
@@ -474,9 +466,10 @@ class VmAdmission:
     async def _check_memory_and_vcpus(self, request: _AdmissionRequest) -> None:
         if request.purpose is Purpose.RESTORE and not request.runs:
             return  # A VM's data must be recoverable on a host that cannot run it.
+        needs_edit = request.purpose not in _SIZING
         # Each by itself, so that a VM from a larger host can be reduced in two steps.
         if request.runs or request.changes(lambda vm: vm.memory_bytes):
-            self._check_memory_size(request.vm, request.purpose)
+            self.capacity.check_memory_size(request.vm, needs_edit=needs_edit)
         is_resized = request.changes(
             lambda vm: (vm.memory_bytes, vm.max_memory_bytes, vm.cpu_model)
         )
@@ -485,79 +478,14 @@ class VmAdmission:
         if request.runs or is_resized:  # Also an edit: a restart would leave the VM stopped.
             await self._hypervisor.check_addressable(request.vm)
         if request.runs or request.changes(lambda vm: vm.cpus):
-            self._check_vcpu_count(request.vm, request.purpose)
+            self.capacity.check_vcpu_count(request.vm, needs_edit=needs_edit)
         if request.runs:
             with_caches = request.purpose not in _RESUMING
-            self.check_free_capacity(request.vm, self.holders(), with_caches=with_caches)
+            self.capacity.check_free(request.vm, self.holders(), with_caches=with_caches)
 
     def holders(self) -> Iterable[Vm]:
         """Return the VMs that have capacity, or have reserved it to start or to grow."""
         return ({vm.id: vm for vm in self._hooks.running_vms()} | self._starting).values()
-
-    def check_size(self, vm: Vm) -> None:
-        """Raise VmCapacityError if *vm* alone exceeds this host's memory or vCPU limit."""
-        self._check_memory_size(vm, Purpose.CREATE)
-        self._check_vcpu_count(vm, Purpose.CREATE)
-
-    def _check_memory_size(self, vm: Vm, purpose: Purpose) -> None:
-        if vm.memory_bytes > self.memory_limit_bytes:
-            raise VmCapacityError(
-                f"{vm.name} is too large for this host",
-                why=f"the VM needs {format_size(vm.memory_bytes)} of memory; the limit for VMs is {format_size(self.memory_limit_bytes)} of {format_size(self.memory_bytes)}",
-                remedy=f"reduce the VM's memory with {_edit_option(vm, purpose, '--memory SIZE')}",
-                key="vm.memory_overcommit",
-            )
-
-    def _check_vcpu_count(self, vm: Vm, purpose: Purpose) -> None:
-        if vm.cpus > self.cpu_limit:
-            raise VmCapacityError(
-                f"{vm.name} is too large for this host",
-                why=f"the VM needs {format_count(vm.cpus, 'vCPU')}; the limit for VMs is {self.cpu_limit}",
-                remedy=f"reduce the VM's vCPUs with {_edit_option(vm, purpose, '--cpus N')}",
-                key="vm.cpu_overcommit",
-            )
-
-    @contextlib.contextmanager
-    def reserving_migration_memory(self, memory_bytes: int) -> Iterator[None]:
-        """Reserve host memory for a migration's page cache, so that no VM is given it."""
-        self.migration_bytes += memory_bytes
-        try:
-            yield
-        finally:
-            self.migration_bytes -= memory_bytes
-
-    def _committed_bytes(self, running: Iterable[Vm], *, with_caches: bool = True) -> int:
-        """Return the memory committed to VMs and migrations; the latter never exceed the limit."""
-        vm_bytes = sum(needed_bytes(vm, with_caches=with_caches) for vm in running)
-        return max(vm_bytes, min(vm_bytes + self.migration_bytes, self.memory_limit_bytes))
-
-    def check_free_capacity(
-        self, vm: Vm, running: Iterable[Vm], *, with_caches: bool = True
-    ) -> None:
-        """Raise VmCapacityError if the *running* VMs leave too little memory or vCPUs for *vm*."""
-        self.check_size(vm)
-        others = [other for other in running if other.id != vm.id]
-        memory = self._committed_bytes(others, with_caches=with_caches)
-        if memory + needed_bytes(vm, with_caches=with_caches) > self.memory_limit_bytes:
-            raise VmCapacityError(
-                f"not enough memory for {vm.name}",
-                why=f"the VM needs {describe_need(vm, with_caches=with_caches)}, but only {format_size(self.memory_limit_bytes - memory)} of {format_size(self.memory_limit_bytes)} is free after {format_count(len(others), 'running VM')}"
-                + (
-                    f" and {format_size(self.migration_bytes)} for migrations"
-                    if self.migration_bytes
-                    else ""
-                ),
-                remedy="stop a VM, reduce --memory, or raise the overcommit ratio",
-                key="vm.memory_overcommit",
-            )
-        cpus = sum(other.cpus for other in others)
-        if cpus + vm.cpus > self.cpu_limit:
-            raise VmCapacityError(
-                f"not enough vCPUs for {vm.name}",
-                why=f"the VM needs {vm.cpus}, but only {self.cpu_limit - cpus} of {self.cpu_limit} are free",
-                remedy="stop a VM, or raise the overcommit ratio",
-                key="vm.cpu_overcommit",
-            )
 
     def view(self, running: Sequence[Vm]) -> responses.Commitment:
         cordon = self.cordon.active
@@ -565,12 +493,12 @@ class VmAdmission:
             "cordoned": cordon is not None,
             "reason": cordon.reason if cordon else "",
             "until": cordon.until if cordon else None,
-            "memory_bytes": self.memory_bytes,
-            "memory_committed_bytes": self._committed_bytes(running),
-            "memory_limit_bytes": self.memory_limit_bytes,
-            "cpus": self.cpus,
+            "memory_bytes": self.capacity.memory_bytes,
+            "memory_committed_bytes": self.capacity.committed_bytes(running),
+            "memory_limit_bytes": self.capacity.memory_limit_bytes,
+            "cpus": self.capacity.cpus,
             "cpus_committed": sum(vm.cpus for vm in running),
-            "cpus_limit": self.cpu_limit,
+            "cpus_limit": self.capacity.cpu_limit,
         }
 
 
@@ -579,12 +507,6 @@ def _validate_spec(vm: Vm) -> None:
     validate_devices(vm)
     if any(disk.kind == "seed" for disk in vm.disks):
         seed_files(vm)
-
-
-def _edit_option(vm: Vm, purpose: Purpose, option: str) -> str:
-    """Name an option of `vm edit`, with that command unless the refused one has the option too."""
-    is_own = purpose in (Purpose.CREATE, Purpose.EDIT, Purpose.IMPORT)
-    return option.split()[0] if is_own else f"`novacron vm edit {vm.name} {option}`"
 
 
 @contextlib.contextmanager

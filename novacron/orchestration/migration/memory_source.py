@@ -93,7 +93,9 @@ class MemorySource:
         free = (await trio.to_thread.run_sync(ask_memory, HostFiles()))["available_bytes"]
         size = guest.memory_bytes
         # The caches of other migrations fill slowly, so their memory may still seem free.
-        budget = min(size, int(max(0, (free or 0) - self._admission.migration_bytes) * CACHE_SHARE))
+        budget = min(
+            size, int(max(0, (free or 0) - self._admission.capacity.migration_bytes) * CACHE_SHARE)
+        )
         sending = guest_memory.SendTerms(
             cache_bytes=budget,
             limit_bps=terms.limit_bps,
@@ -102,7 +104,7 @@ class MemorySource:
         )
         # Lanes see for themselves when the destination has read a page.
         wait_for_reads = poll_pages_read_from_images if indexes and not lanes else None
-        with self._admission.reserving_migration_memory(budget):
+        with self._admission.capacity.reserving_migration_memory(budget):
             async with contextlib.AsyncExitStack() as stack:
                 async with self._opening_streams(stack, node, move, lanes) as streams:
                     await migration.prepare(guest, terms)

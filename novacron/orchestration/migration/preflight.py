@@ -9,7 +9,7 @@ from functools import partial
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Part, Purpose
-from novacron.orchestration.host.memory_needs import describe_need
+from novacron.orchestration.host.guest_capacity import describe_need
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.messages import CheckResult, Refusal
 from novacron.orchestration.migration.offer import Offer

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, cast
 
 import trio
 
+from novacron.orchestration.host.guest_capacity import needed_bytes
 from novacron.orchestration.host.guest_networks import networks_of
-from novacron.orchestration.host.memory_needs import needed_bytes
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.vm_list import RUNNING_STATES

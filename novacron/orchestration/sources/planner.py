@@ -192,7 +192,7 @@ class Planner:
             if runs and earlier and "memory" not in refusals:
                 running = [self._inventory.vms.get(guest.id) for guest in self._power.all_guests()]
                 with plan.noting():
-                    self._admission.check_free_capacity(vm, [*filter(None, running), *earlier])
+                    self._admission.capacity.check_free(vm, [*filter(None, running), *earlier])
             if any(other.name.lower() == vm.name.lower() for other in earlier):
                 plan.refuse(
                     f"another of these VMs is also named {vm.name}", "import it with --name"

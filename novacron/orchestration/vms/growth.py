@@ -114,7 +114,7 @@ class VmGrowth:
         memory_bytes = target.memory_bytes if target.dimms != running.dimms else 0
         if cpus or memory_bytes:
             grown = vm.model_copy(update={"cpus": cpus, "memory_bytes": memory_bytes})
-            self._admission.check_free_capacity(grown, self._admission.holders())
+            self._admission.capacity.check_free(grown, self._admission.holders())
 
     async def apply(
         self, before: Vm, saved: Vm, caller: str

@@ -110,7 +110,7 @@ async def test_a_vm_is_restored_on_a_host_that_cannot_run_it_and_starts_after_ed
     then, bring_back = disks(a), await way(a, b)
     await delete(members, "db")
     await members[1].networks.delete("backend")
-    b.admission.memory_limit_bytes, b.admission.cpu_limit = 128 * MIB, 1
+    b.admission.capacity.memory_limit_bytes, b.admission.capacity.cpu_limit = 128 * MIB, 1
 
     def find_no_firmware(**_):
         raise VmUnavailableError("no UEFI firmware")
@@ -281,7 +281,7 @@ async def test_a_backup_without_a_quorum_marks_no_vm_as_deleted(members, a, b, m
 async def test_the_disks_of_a_stopped_vm_that_is_too_large_for_the_host_are_replaced(a):
     await create(a, "db", start=False)
     await back_up(a)
-    a.admission.memory_limit_bytes = a.admission.cpu_limit = 0
+    a.admission.capacity.memory_limit_bytes = a.admission.capacity.cpu_limit = 0
     result = await do(a, a.backups.disks.replace, ReplaceFromBackup(vm="db", **VAULT))
     assert len(result["trash"]) == 1
     with pytest.raises(VmCapacityError):

@@ -235,7 +235,7 @@ async def test_a_stopped_vm_waits_for_its_node_and_is_recovered_from_its_replica
 @pytest.mark.slow
 async def test_the_forecast_counts_capacity_rules_pools_and_the_quorum(cluster):
     async with cluster("abc", failover=True, c={"shared_pools": ()}) as (a, b, c):
-        b.parts.admission.memory_limit_bytes = 100 * MIB
+        b.parts.admission.capacity.memory_limit_bytes = 100 * MIB
         for name in ("db", "web"):
             vm = await create(a.parts, name, pool="team", on_node_loss="restart")
             await until(lambda vm=vm: not a.parts.fence.exposed(vm), "sharing it")

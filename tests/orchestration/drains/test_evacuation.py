@@ -57,7 +57,7 @@ async def test_a_vm_that_lost_the_last_room_to_another_stays(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         for name in ("db", "web"):
             await create(a, name)
-        b.admission.cpu_limit = 1
+        b.admission.capacity.cpu_limit = 1
         error = await failure(a, await a.drains.drain(DrainNode(), "test"))
         assert error["why"].startswith("web: b: ")
         assert [[vm.name for vm in one.power.running()] for one in (a, b)] == [["web"], ["db"]]

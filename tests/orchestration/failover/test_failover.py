@@ -453,7 +453,7 @@ async def test_a_node_takes_only_the_vms_that_fit_together(host, tmp_path):
     async with host.running(pools={"team": str(tmp_path)}, shared_pools=("team",)) as parts:
         hosted, described = parts.hosted, await described_vms(parts, "web", "db", "app")
         first, second, third = described
-        parts.admission.cpu_limit = 2
+        parts.admission.capacity.cpu_limit = 2
         assert list(await hosted.check_vms(described)) == [third]
         # One that still waits for its start counts too.
         await hosted.adopt(first, described.pop(first), "", lambda: None)
@@ -475,7 +475,7 @@ async def test_a_replicated_vm_gets_its_room_before_those_that_can_run_elsewhere
         vm = vm.model_copy(update={"replicate_seconds": 60})
         described[replicated] = Description(machine=vm, holder=parts.context.own.id).encode()
         parts.takeovers.replica_store.open_replica = lambda vm: contextlib.nullcontext((vm, None))
-        parts.admission.cpu_limit = 1
+        parts.admission.capacity.cpu_limit = 1
         assert list(await parts.hosted.check_vms(described)) == [shared]
 
 
@@ -497,7 +497,7 @@ async def test_vms_that_cannot_run_here_keep_no_other_from_its_room(host, tmp_pa
     async with host.running(pools={"team": str(tmp_path)}, shared_pools=("team",)) as parts:
         hosted, described = parts.hosted, await described_vms(parts, "web", "db", "app")
         *broken, whole = described
-        parts.admission.cpu_limit = 1
+        parts.admission.capacity.cpu_limit = 1
         for id in broken:
             shutil.rmtree(tmp_path / directory_of(id))
             assert (await hosted.rank_vms(described, (), {}))[id] == 0
@@ -513,7 +513,7 @@ async def test_one_vm_that_passes_excuses_no_other_from_its_own_checks(host, tmp
         for id, field in ((foreign, "pool_ids"), (copied, "pool_stamps")):
             changed = Description.decode(described[id]).model_copy(update={field: {"team": "x"}})
             described[id] = changed.encode()
-        parts.admission.cpu_limit = 4
+        parts.admission.capacity.cpu_limit = 4
         refusals = await parts.hosted.check_vms(described)
         assert list(refusals) == [no_disk, foreign, copied]
         assert "the pool team lacks" in refusals[no_disk]
@@ -527,7 +527,7 @@ async def test_a_node_that_is_late_counts_the_vms_that_another_has_taken(hosts, 
     async with hosts[0].running() as a, hosts[1].running() as b:
         described = await described_vms(b, "web", "db")
         first, second = described
-        a.admission.cpu_limit = b.admission.cpu_limit = 1
+        a.admission.capacity.cpu_limit = b.admission.capacity.cpu_limit = 1
         assert await b.hosted.rank_vms(described, (), {}) == {first: 1, second: 0}
         vm = Description.decode(described.pop(first)).machine
         record = VmRecord(name=vm.name, node="c", node_name="c", spec=vm.model_dump(mode="json"))

@@ -73,18 +73,18 @@ async def test_the_table_caches_of_large_disks_count_as_memory(host, disk_bytes,
     async with host.running() as parts:
         admission = parts.admission
         assert admission.view([vm])["memory_committed_bytes"] == needed_bytes
-        admission.memory_limit_bytes = needed_bytes + GIB
-        admission.check_free_capacity(vm, [other])
-        admission.memory_limit_bytes -= 1
+        admission.capacity.memory_limit_bytes = needed_bytes + GIB
+        admission.capacity.check_free(vm, [other])
+        admission.capacity.memory_limit_bytes -= 1
         for starting, running in ((vm, other), (other, vm)):
             with pytest.raises(VmCapacityError, match="not enough memory"):
-                admission.check_free_capacity(starting, [running])
+                admission.capacity.check_free(starting, [running])
 
 
 async def test_table_caches_do_not_keep_a_stored_vm_down(host):
     async with host.running() as parts:
         vm = await create(parts, "db", disk_bytes=8 * TIB, start=False)
-        parts.admission.memory_limit_bytes = vm.memory_bytes
+        parts.admission.capacity.memory_limit_bytes = vm.memory_bytes
         for purpose in (Purpose.START, Purpose.RESTORE, Purpose.FAIL_OVER):
             assert "memory" not in await parts.admission.dry_run(vm, purpose, runs=True)
         for purpose in (Purpose.CREATE, Purpose.MIGRATE):

@@ -347,10 +347,10 @@ async def test_a_drained_node_gets_its_machines_back(hosts):
 async def test_what_cannot_leave_a_drained_node_is_named(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
-        limit, b.admission.cpu_limit = b.admission.cpu_limit, 0
+        limit, b.admission.capacity.cpu_limit = b.admission.capacity.cpu_limit, 0
         error = await failure(a, await a.drains.drain(DrainNode(), "test"))
         assert "1 of 1" in error["what"]
         assert re.search(r"b: web .*too large", error["why"])
-        b.admission.cpu_limit = limit
+        b.admission.capacity.cpu_limit = limit
         await ended(a, await a.drains.drain(DrainNode(to="b"), "test"))
         assert nothing_is_left(a)

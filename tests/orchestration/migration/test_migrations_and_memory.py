@@ -24,7 +24,7 @@ async def move_slowly(parts):
 async def test_pages_that_are_kept_take_memory_that_no_machine_gets(hosts):
     async with hosts[0].running() as a, hosts[1].running():
         size = (await create(a, "web")).memory_bytes
-        a.admission.memory_limit_bytes = 2 * size
+        a.admission.capacity.memory_limit_bytes = 2 * size
         task = await move_slowly(a)
         assert a.admission.view(a.power.running())["memory_committed_bytes"] == 2 * size
         with pytest.raises(VmCapacityError, match="for migrations"):

@@ -75,7 +75,7 @@ async def test_a_busy_guest_is_measured(hosts):
 async def test_everything_that_does_not_fit_is_named_at_once(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
-        b.admission.memory_limit_bytes = 32 * MIB
+        b.admission.capacity.memory_limit_bytes = 32 * MIB
         await b.admission.cordon.set("new disks")
         plan = await a.migration.dry_run(MigrateVm(vm="web", to="b"))
         assert not plan["fits"]
@@ -88,7 +88,7 @@ async def test_one_that_is_not_to_run_there_needs_no_memory_there(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web", start=False)
         await create(a, "db")
-        b.admission.memory_limit_bytes = a.admission.memory_limit_bytes = 64 * MIB
+        b.admission.capacity.memory_limit_bytes = a.admission.capacity.memory_limit_bytes = 64 * MIB
         await create(b, "own")
         plan = await a.migration.dry_run(MigrateVm(vm="db", to="b", offline=True))
         assert wrong(plan).keys() == {"memory"}

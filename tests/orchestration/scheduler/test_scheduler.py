@@ -199,7 +199,7 @@ async def test_a_host_that_refuses_is_not_the_last_word(pair):
     plan = await a.vm_creation.placement(CreateVm(name="x", disk_bytes=MIB))
     assert (plan["node"], plan["decided_by"]) == ("a", "order")
     # Nobody knows that before it is asked.
-    a.admission.cpu_limit = 0
+    a.admission.capacity.cpu_limit = 0
     await made(a, "x")
     assert (names(a), names(b)) == ([], ["x"])
 
@@ -222,7 +222,7 @@ async def test_machines_are_spread_and_each_move_has_its_cost_and_gain(pair, mon
     plan = await a.rebalancer.plan(Rebalance(even=True), ANN)
     [move] = plan["moves"]
     assert (move["from_node"], move["to_node"], move["live"]) == ("b", "a", True)
-    assert move["gain"] == pytest.approx(1 / b.admission.cpus, abs=0.01)
+    assert move["gain"] == pytest.approx(1 / b.admission.capacity.cpus, abs=0.01)
     assert move["bytes"] > 0
     assert names(a) == []
     ask, asked, unanswered = a.forwarder.forward, [], {"vm.migrate", "task.read"}

@@ -52,7 +52,7 @@ async def test_a_wave_is_refused_unless_all_its_vms_fit_together(root, old, tmp_
     async with admin_at(root, old) as admin:
         assert "also named" in await admin.refused("source.import", "vm.conflict", vms=ids)
         most = {"live": True, "memory_bytes": 64 * MIB}
-        admin.host.admission.cpu_limit = 1
+        admin.host.admission.capacity.cpu_limit = 1
         assert await admin.needs("web", **most) == ""
         assert "not enough vCPUs for db" in await admin.needs("web", "db", **most)
         await admin("project.create", name="team", vms=1)

@@ -159,7 +159,7 @@ async def test_an_entry_becomes_a_stopped_vm_on_a_host_that_is_too_small_for_it(
     async with host.running() as parts:
         entry = await with_one_entry(parts)
         await ended(parts, await parts.vms.delete(DeleteVm(vm="web"), "test"))
-        parts.admission.memory_limit_bytes = parts.admission.cpu_limit = 0
+        parts.admission.capacity.memory_limit_bytes = parts.admission.capacity.cpu_limit = 0
         await bring_back(parts, entry, "again")
         assert read(parts, vm="again") == 2
         with pytest.raises(VmCapacityError):

@@ -125,7 +125,10 @@ async def test_a_growth_for_which_the_host_has_no_room_changes_nothing(host):
     async with host.running(**ROOMY) as parts:
         await create(parts, "web", **MAXIMA)
         await create(parts, "other")
-        parts.admission.memory_limit_bytes, parts.admission.cpu_limit = 200 * MIB, 3
+        parts.admission.capacity.memory_limit_bytes, parts.admission.capacity.cpu_limit = (
+            200 * MIB,
+            3,
+        )
         before = vm_named(parts.inventory, "web")
         for change in ({"memory_bytes": 192 * MIB}, {"cpus": 3}):
             with pytest.raises(VmCapacityError, match="not enough"):

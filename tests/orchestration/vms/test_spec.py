@@ -193,7 +193,7 @@ async def test_placement_avoids_a_node_that_is_too_old():
 async def test_two_starts_at_once_do_not_get_the_same_memory(host):
     async with host.running() as parts:
         names = [(await create(parts, name, start=False)).name for name in "ab"]
-        parts.admission.memory_limit_bytes = 100 * MIB
+        parts.admission.capacity.memory_limit_bytes = 100 * MIB
         await parts.hypervisor.capabilities()
         tasks = [await parts.commands.start(OfVm(vm=name), "t") for name in names]
         errors = [(await parts.tasks.wait_ended(task.id)).error for task in tasks]

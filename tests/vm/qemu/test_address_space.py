@@ -63,7 +63,7 @@ async def test_the_width_of_a_boot_is_recorded_and_saved_memory_keeps_its_own(ho
         return bits, recorded
 
     async with host.running(accelerator="tcg") as parts:
-        parts.admission.memory_limit_bytes = MAX_MEMORY_BYTES
+        parts.admission.capacity.memory_limit_bytes = MAX_MEMORY_BYTES
         vm = await create(parts, "web", chipset="q35", memory_bytes=985 * GIB, start=False)
         bits, recorded = await width(vm, parts.power.start(vm, paused=True))
         assert bits == 42
@@ -77,7 +77,7 @@ async def test_the_width_of_a_boot_is_recorded_and_saved_memory_keeps_its_own(ho
 
 async def test_a_guest_that_could_not_address_its_memory_is_refused(host):
     async with host.running(accelerator="tcg") as parts:
-        parts.admission.memory_limit_bytes = 2 * MAX_MEMORY_BYTES
+        parts.admission.capacity.memory_limit_bytes = 2 * MAX_MEMORY_BYTES
         with pytest.raises(VmInvalidError, match="cannot have"):
             await create(parts, "web", memory_bytes=MAX_MEMORY_BYTES + GIB)
         await create(parts, "web", firmware="uefi", memory_bytes=1200 * GIB, start=False)

@@ -323,7 +323,7 @@ class Inspector:
         crowding = ""
         if runs and not obstacles:
             try:
-                admission.check_free_capacity(vm, running, with_caches=False)
+                admission.capacity.check_free(vm, running, with_caches=False)
                 running.append(vm)
             except VmCapacityError as exc:
                 crowding = str(exc)

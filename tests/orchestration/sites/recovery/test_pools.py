@@ -104,7 +104,7 @@ async def start(nodes, root, pool, request):
             node.settings |= {"vm.pools": {"team": str(root / site)}, "vm.shared_pools": ["team"]}
             await (node.start() if node is members[0] else node.join(members[0]))
             if site == "dr":
-                host(node).admission.memory_limit_bytes = 100 * MIB
+                host(node).admission.capacity.memory_limit_bytes = 100 * MIB
         await members[0].call("POST", "projects", name="shop")
     grants = {"projects": ["shop"], "networks": ["user"], "pools": ["local", pool]}
     await pair(main, dr[0], GENEROUS | grants)
