@@ -16,7 +16,9 @@ import trio
 from novacron.data_directory import DataDirectory
 from novacron.files.stored import new_id
 from novacron.units import MIB
-from novacron.vm.archive import UnpackedVm, export, remove_unpacked, unpack
+from novacron.vm.archive.installation import UnpackedVm, remove_unpacked
+from novacron.vm.archive.packing import export
+from novacron.vm.archive.unpacking import unpack
 from novacron.vm.cloud_init.seed import seed_image
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Disk, Image, Nic, Snapshot, Vm

@@ -33,7 +33,7 @@ from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.references import as_name
 from novacron.tasks.traits import Holding, Resource, Traits
-from novacron.vm.archive import UnpackedVm
+from novacron.vm.archive.installation import UnpackedVm
 from novacron.vm.backups.index import Index
 from novacron.vm.backups.manifest import Lineage
 from novacron.vm.backups.reader import BackupReader

@@ -24,7 +24,7 @@ from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import as_name
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import GIB
-from novacron.vm import archive
+from novacron.vm.archive import installation
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.errors import VmInvalidError, VmUnresponsiveError
 from novacron.vm.live import disk_setup
@@ -193,7 +193,7 @@ class BackupVerification:
         await self._provisioner.remove_files(vm)
         await self._hypervisor.exit_status(step.id)  # The launcher forgets the process.
         if step.pool not in self._pools.given_up:
-            await archive.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)
+            await installation.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)
 
 
 def _trial_name(vm_id: str) -> str:

@@ -26,7 +26,8 @@ from novacron.parsing.text import format_count, format_size
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import MIB
-from novacron.vm.archive import UnpackedVm, disk_member_name
+from novacron.vm.archive.installation import UnpackedVm
+from novacron.vm.archive.members import disk_member_name
 from novacron.vm.devices.boot_order import boot_name
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.devices.registry import writable_disks

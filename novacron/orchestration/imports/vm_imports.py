@@ -38,7 +38,9 @@ from novacron.parsing.project_names import (
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
-from novacron.vm import archive
+from novacron.vm.archive import installation, unpacking
+from novacron.vm.archive.installation import UnpackedVm
+from novacron.vm.archive.unpacking import StoredUpload
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.devices.registry import with_image
 from novacron.vm.errors import (
@@ -64,7 +66,7 @@ if TYPE_CHECKING:
     from novacron import responses
 
 Adapt = Callable[[Vm], Awaitable[Vm]]
-Unpack = Callable[[Adapt], Awaitable[archive.UnpackedVm]]
+Unpack = Callable[[Adapt], Awaitable[UnpackedVm]]
 
 
 class ImageNames(Protocol):
@@ -96,7 +98,7 @@ class Import(CostlyTask):
     """Empty: the short name in the archive."""
     project: str = DEFAULT_PROJECT
     """That of the VM if it has no name."""
-    received: archive.StoredUpload
+    received: StoredUpload
     former_pools: bool = False
     """Whether disks return to their pools, and do not go to the one that has the archive."""
 
@@ -153,7 +155,7 @@ class VmImports:
         received = await receive(
             self._pools, target, content, name or "the archive", size=size, progress=judge
         )
-        upload = archive.upload_to_dict(received)
+        upload = unpacking.upload_to_dict(received)
         arguments = Import(
             id=new_id(), name=name, project=project, received=upload, former_pools=pool is None
         )
@@ -167,7 +169,7 @@ class VmImports:
         Reserves nothing. Raises VmError if the import would be refused.
         """
         choice = PoolChoice(self._pools.get(pool) if pool else None)
-        original, vm = await archive.preview(self._pools, spec.encode(), choice, new_id())
+        original, vm = await unpacking.preview(self._pools, spec.encode(), choice, new_id())
         notes: list[str] = []
         vm = await self._move_into(project_of(name) if name else project, vm, notes)
         vm = vm.model_copy(update={"name": name or vm.name})
@@ -190,12 +192,12 @@ class VmImports:
         return {nic.mac.lower() for vm in self._inventory.vms.values() for nic in vm.nics}
 
     async def _create_vm_from_archive(self, task: TaskContext, arguments: Import) -> None:
-        received = archive.upload_from_dict(arguments.received)
+        received = unpacking.upload_from_dict(arguments.received)
         pool = self.pool_choice(
             task, arguments.id, None if arguments.former_pools else received.pool
         )
         unpack = partial(
-            archive.unpack,
+            unpacking.unpack,
             self._pools,
             received,
             pool,
@@ -446,7 +448,7 @@ class VmImports:
     async def _remove_unpacked_files(self, step: RemoveImport) -> None:
         # The id is unique to the task, and has a record only if the task succeeded.
         if step.id not in self._inventory.vms and step.pool not in self._pools.given_up:
-            await archive.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)
+            await installation.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)
 
 
 def _invented_name(vm: Vm, image: Image) -> str:

@@ -22,7 +22,7 @@ from novacron.orchestration.storage.temporary_snapshots import (
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import ENDED, TaskArguments, check_done
 from novacron.tasks.traits import Reading, Resource, Traits
-from novacron.vm import archive
+from novacron.vm.archive import packing
 
 POLL_INTERVAL_SECONDS = 1.0
 
@@ -95,7 +95,7 @@ class VmExports:
             raise interrupted_error(task.task.subject, name)
         try:
             async with self._snapshots.reading(client.capture.vm, name), client.sender:
-                await archive.export(
+                await packing.export(
                     self._pools,
                     client.capture.vm,
                     client.sender.send,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from novacron.files.stored import Stored
-from novacron.vm.archive import ImageOrigin
+from novacron.vm.archive.members import ImageOrigin
 from novacron.vm.spec import Vm
 
 FORMAT: Final = 1

@@ -13,7 +13,9 @@ from typing import Final, Self
 
 import trio
 
-from novacron.vm import archive
+from novacron.vm.archive import installation
+from novacron.vm.archive.installation import Contents, UnpackedVm
+from novacron.vm.archive.members import disk_member_name, media_member_names
 from novacron.vm.backups.download import Download
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.manifest import FORMAT, Manifest
@@ -106,7 +108,7 @@ class BackupReader:
         # These names become file names.
         if not (
             re.fullmatch(FULL_NAME_PATTERN, vm.name)
-            and media.keys() == set(archive.media_member_names(vm))
+            and media.keys() == set(media_member_names(vm))
             and all(one.file in self.backup.files for one in media.values())
             and self.state.keys() == {file.name for file in registry.state_files(vm)}
             and all(map(self.backup.chain, registry.writable_disks(vm)))
@@ -128,10 +130,10 @@ class BackupReader:
 
     async def unpack(
         self, pools: Pools, pool: Pool | PoolChoice, id: str, adapt: Callable[[Vm], Awaitable[Vm]]
-    ) -> archive.UnpackedVm:
-        """Create the files of the new VM *id*, as :func:`novacron.vm.archive.unpack` does."""
+    ) -> UnpackedVm:
+        """Create the files of the new VM *id*, as :func:`novacron.vm.archive.unpacking.unpack` does."""
         vm, media, source = self.manifest.vm, self.manifest.media, f"backup {self.backup.id}"
-        disks = {archive.disk_member_name(disk): disk for disk in registry.writable_disks(vm)}
+        disks = {disk_member_name(disk): disk for disk in registry.writable_disks(vm)}
         sizes = {member: self.backup.files[one.file] for member, one in media.items()}
         sizes |= {member: self._space_for(disk) for member, disk in disks.items()}
         sizes |= {member: len(content) for member, content in self.state.items()}
@@ -148,10 +150,10 @@ class BackupReader:
         latest = max(
             one.created_at for one in self._index.backups if one.vm_id == self.backup.vm_id
         )
-        contents = archive.Contents(vm, sizes, sums, media, latest)
-        layout = await archive.choose_pools(pools, pool, contents, source, sum(sizes.values()))
+        contents = Contents(vm, sizes, sums, media, latest)
+        layout = await installation.choose_pools(pools, pool, contents, source, sum(sizes.values()))
         adapt = partial(self._adapt_for_overlays, pools, adapt)
-        unpacked = await archive.install(pools, layout, id, source, contents, adapt, download)
+        unpacked = await installation.install(pools, layout, id, source, contents, adapt, download)
         return unpacked._replace(vm=await self._mark_deferred_disks(pools, unpacked.vm))
 
     async def _adapt_for_overlays(
@@ -191,7 +193,7 @@ class BackupReader:
         try:
             async with files.changing(pools, pool):
                 await trio.Path(directory).mkdir(0o700)
-                path = directory / archive.disk_member_name(disk)
+                path = directory / disk_member_name(disk)
                 size_bytes = await self._download_disk(disk, path)
             yield RestoredDisk(pool_driver(pools, pool), path, size_bytes)
         finally:

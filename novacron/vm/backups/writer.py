@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 from novacron.units import MIB
-from novacron.vm import archive
+from novacron.vm.archive.members import image_origins, media_paths, portable_spec
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.manifest import ClusterOutline, Manifest, MediaFile
 from novacron.vm.backups.qcow2_stream import Qcow2Stream
@@ -89,8 +89,8 @@ class BackupWriter:
     ) -> None:
         """Store the disks, ISOs, kernel and initrd. Only a disk with one of *views* may change."""
         sums = {image.file: image.sha256 for image in images.values()}
-        paths = await archive.media_paths(self._pools, archive.portable_spec(vm), images, "back up")
-        origins = archive.image_origins(vm, images)
+        paths = await media_paths(self._pools, portable_spec(vm), images, "back up")
+        origins = image_origins(vm, images)
         for member, path in paths.items():
             sha256 = sums.get(path.name) or await sha256_of(path, None)
             file = await self._store_media(backup, member, path, sha256[:32])
@@ -113,7 +113,7 @@ class BackupWriter:
         """Store the manifest, and return the finished backup."""
         backup = backup._replace(files=self._files, stored_bytes=self._stored_bytes)
         manifest = Manifest(
-            vm=archive.portable_spec(vm),
+            vm=portable_spec(vm),
             disks={disk.name: list(backup.chain(disk)) for disk in writable_disks(vm)},
             media=self._media,
             state={name: base64.b64encode(content).decode() for name, content in state.items()},

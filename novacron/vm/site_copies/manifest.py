@@ -9,7 +9,13 @@ from pydantic import Field, JsonValue, ValidationError
 from novacron.files.stored import Stored
 from novacron.record import Record
 from novacron.units import MIB
-from novacron.vm import archive
+from novacron.vm.archive.members import (
+    ImageOrigin,
+    decode_vm_spec_json,
+    disk_member_name,
+    media_member_names,
+)
+from novacron.vm.archive.unpacking import MAX_STATE_FILE_BYTES
 from novacron.vm.devices import registry
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Vm
@@ -46,8 +52,8 @@ class Manifest(Stored):
     def vm(self) -> Vm:
         return self.decode_spec()[0]
 
-    def decode_spec(self) -> tuple[Vm, dict[str, archive.ImageOrigin]]:
-        return archive.decode_vm_spec_json(self.spec.encode(), f"round {self.id}")
+    def decode_spec(self) -> tuple[Vm, dict[str, ImageOrigin]]:
+        return decode_vm_spec_json(self.spec.encode(), f"round {self.id}")
 
 
 class StoredRound(Record):
@@ -80,11 +86,11 @@ def parse_manifest(text: bytes, vm_id: str) -> Manifest:
         raise _invalid("it describes another VM")
     if not len(manifest.parts) == len(parts) == len({one.key for one in manifest.parts}):
         raise _invalid("it lists a file twice")
-    disks = [archive.disk_member_name(disk) for disk in registry.writable_disks(vm)]
+    disks = [disk_member_name(disk) for disk in registry.writable_disks(vm)]
     state = [file.name for file in registry.state_files(vm)]
-    if parts.keys() != {*disks, *state, *archive.media_member_names(vm)}:
+    if parts.keys() != {*disks, *state, *media_member_names(vm)}:
         raise _invalid("its files are not those of the VM")
-    if any(parts[name].size_bytes > archive.MAX_STATE_FILE_BYTES for name in state):
+    if any(parts[name].size_bytes > MAX_STATE_FILE_BYTES for name in state):
         raise _invalid("a state file is too large")
     if any(not parts[one].size_bytes or parts[one].size_bytes % SECTOR_BYTES for one in disks):
         raise _invalid("the size of a disk is no multiple of 512 bytes")

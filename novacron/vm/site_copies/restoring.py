@@ -11,7 +11,9 @@ from pathlib import Path, PurePath
 import trio
 
 from novacron.units import MIB
-from novacron.vm import archive
+from novacron.vm.archive import installation
+from novacron.vm.archive.installation import Contents, UnpackedVm
+from novacron.vm.archive.members import disk_member_name, media_member_names
 from novacron.vm.backups.qcow2_stream import Qcow2Stream
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.pool_layout import PoolLayout
@@ -41,26 +43,26 @@ async def restore_round(
     tracker: str = "",
     media_id: str = "",
     progress: Progress = lambda *_: None,
-) -> archive.UnpackedVm:
-    """Create the files of the VM *id*, as :func:`novacron.vm.archive.unpack` does.
+) -> UnpackedVm:
+    """Create the files of the VM *id*, as :func:`novacron.vm.archive.unpacking.unpack` does.
 
     *disk_pools* has pools by a disk's id, and overrides *pool_map*.
     A disk in the copy's own pool is an overlay of the copy's base, until the VM's overlays are next
     merged. With *tracker*, the disks track their changes since the round. After a failure, call
-    :func:`novacron.vm.archive.remove_unpacked` for each pool. Raises VmError.
+    :func:`novacron.vm.archive.installation.remove_unpacked` for each pool. Raises VmError.
     """
     async with copy.reading(round_id) as round:
         vm, origins = round.manifest.decode_spec()
         readers = {one.part.member: one for one in round.parts}
         home = pools.get(pool_map.get(vm.pool, default_pool))
         disks = {
-            archive.disk_member_name(disk): pools.get(
+            disk_member_name(disk): pools.get(
                 (disk_pools or {}).get(disk.id) or pool_map.get(disk.pool, default_pool)
             )
             for disk in writable_disks(vm)
         }
         # Computed here, because other nodes rely on an image's SHA-256.
-        sums = {one: await _sha256(readers[one]) for one in archive.media_member_names(vm)}
+        sums = {one: await _sha256(readers[one]) for one in media_member_names(vm)}
 
         async def extract(paths: Mapping[str, Path]) -> None:
             for member, reader in readers.items():
@@ -81,14 +83,14 @@ async def restore_round(
             return await adapt(new.model_copy(update={"disks": tuple(same)}))
 
         sizes = {member: one.part.size_bytes for member, one in readers.items()}
-        contents = archive.Contents(vm, sizes, sums, origins, round.stored.received_at)
+        contents = Contents(vm, sizes, sums, origins, round.stored.received_at)
         layout, source = PoolLayout(home, disks), f"round {round_id}"
-        unpacked = await archive.install(
+        unpacked = await installation.install(
             pools, layout, id, source, contents, adapt_with_disk_ids, extract, media_id
         )
         for disk in writable_disks(unpacked.vm):
             if disk.pool == copy.pool.name:
-                await _make_overlay(copy, readers[archive.disk_member_name(disk)], disk, progress)
+                await _make_overlay(copy, readers[disk_member_name(disk)], disk, progress)
             if tracker:
                 bitmap = site_bitmap(tracker, round_id)
                 await driver_for(pools, disk.pool).add_bitmap(disk.file, bitmap)
@@ -104,7 +106,7 @@ async def estimate_space(copy: SiteCopy, round_id: str, vm: Vm) -> Counter[str]:
     async with copy.reading(round_id) as round:
         readers = {one.part.member: one for one in round.parts}
         for disk in writable_disks(vm):
-            reader = readers[archive.disk_member_name(disk)]
+            reader = readers[disk_member_name(disk)]
             base_bytes = await copy.run(partial(copy.history.base_bytes, reader.id))
             needed[disk.pool] += min(base_bytes, reader.part.size_bytes)
     return needed

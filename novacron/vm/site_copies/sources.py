@@ -12,7 +12,13 @@ from typing import Final
 import trio
 
 from novacron.record import Record
-from novacron.vm import archive
+from novacron.vm.archive.members import (
+    BOOT_PARTS,
+    disk_member_name,
+    media_member_names,
+    media_paths,
+    portable_spec,
+)
 from novacron.vm.devices.registry import cdrom_drives, writable_disks
 from novacron.vm.site_copies import clusters
 from novacron.vm.site_copies.clusters import (
@@ -210,7 +216,7 @@ async def open_sources(
                 driver = driver_for(pools, disk.pool)
                 view = moment.views.get(disk.id) or await idle_disk(driver, disk.file)
                 size_bytes = view.size_bytes
-                member, image = archive.disk_member_name(disk), images.get(disk.image or "")
+                member, image = disk_member_name(disk), images.get(disk.image or "")
                 part = describe(member, disk.id, size_bytes, moment.id, image)
                 old = known_of(part, known)
                 bitmap = site_bitmap(tracker, old.since) if old and old.since else ""
@@ -222,11 +228,11 @@ async def open_sources(
             for name, content in moment.state.items():
                 version = sha256(content).hexdigest()
                 add_file(describe(name, name, len(content), version, None), content)
-            portable = archive.portable_spec(vm)
+            portable = portable_spec(vm)
             ids = [one.image for one in cdrom_drives(portable)]
-            ids += filter(None, (getattr(vm, one) for one in archive.BOOT_PARTS))
-            paths = await archive.media_paths(pools, portable, images, "copy")
-            for member, id in zip(archive.media_member_names(portable), ids, strict=True):
+            ids += filter(None, (getattr(vm, one) for one in BOOT_PARTS))
+            paths = await media_paths(pools, portable, images, "copy")
+            for member, id in zip(media_member_names(portable), ids, strict=True):
                 path, image = trio.Path(paths[member]), images.get(id or "")
                 with translate_pool_os_errors(pools.get(image.pool if image else vm.pool)):
                     size_bytes = (await path.stat()).st_size

@@ -14,7 +14,7 @@ from novacron.orchestration.sites.rounds import frames
 from novacron.orchestration.sites.rounds.sender import RoundDisplacedError
 from novacron.orchestration.sites.rounds.transmission import Transmission
 from novacron.orchestration.storage.requests import TakeSnapshot
-from novacron.vm import archive
+from novacron.vm.archive import packing
 from novacron.vm.backups.writer import BackupWriter
 from novacron.vm.errors import VmConflictError
 from tests.orchestration.backups.nodes import assert_no_leftovers, disks, migrate
@@ -78,7 +78,7 @@ class Uses:
             "replica": (ReplicaSender, "send"),
             "round": (Transmission, "send"),
             "backup": (BackupWriter, "store_files"),
-            "export": (archive, "export"),
+            "export": (packing, "export"),
             "launch": (self.here.power, "stop"),
             "change": (self.here.overlays, "reconciled_guest"),
             "move": (self.here.overlays, "reconciled_guest"),

@@ -315,7 +315,7 @@ async def test_an_archive_is_not_imported_without_the_image_that_it_reuses(open_
         async def reserve(name, vm_id):
             await deleted(a, "setup")
 
-        monkeypatch.setattr("novacron.vm.archive.unpack", unpack)
+        monkeypatch.setattr("novacron.vm.archive.unpacking.unpack", unpack)
         monkeypatch.setattr(a.names, "reserve", reserve)
         task = await a.tasks.wait_ended((await a.imports.receive("", 0, "test", chunks())).id)
         assert (task.error["code"], "setup" in task.error["why"]) == ("vm.conflict", True)

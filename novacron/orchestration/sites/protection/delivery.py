@@ -42,7 +42,7 @@ from novacron.orchestration.sites.rounds.sender import RoundSender, SentRound
 from novacron.orchestration.spec_versions import check_spec_supported
 from novacron.pacing.rates import Bucket
 from novacron.record import Record
-from novacron.vm.archive import portable_spec
+from novacron.vm.archive.members import portable_spec
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.versions import SITES_SPEC_VERSION, required_version

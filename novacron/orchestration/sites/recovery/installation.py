@@ -26,7 +26,8 @@ from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
-from novacron.vm import archive
+from novacron.vm.archive import installation
+from novacron.vm.archive.installation import UnpackedVm
 from novacron.vm.errors import VmConflictError
 from novacron.vm.pool_layout import PoolChoice
 from novacron.vm.site_copies.restoring import restore_round
@@ -91,7 +92,7 @@ class Unpacker:
         id: str,
         adapt: Adapt,
         tracker: str = "",
-    ) -> tuple[archive.UnpackedVm, RemoveUnpacked]:
+    ) -> tuple[UnpackedVm, RemoveUnpacked]:
         pools = self._host.pools
         names = tuple(
             sorted({source.copy.pool, *source.pool_map.values(), *source.disk_pools.values()})
@@ -146,7 +147,7 @@ class Unpacker:
             # While this node was down, another may have made the VM in the same directory.
             if not (pool.shared and (await (await self._cluster.start()).read(VMS, undo.id))[0]):
                 await driver_for(host.pools, pool.name).delete_vm(undo.id)
-            await archive.remove_unpacked(host.pools, pool, undo.media_id)
+            await installation.remove_unpacked(host.pools, pool, undo.media_id)
         await host.hypervisor.remove_directory(undo.id)
 
     async def release_nics(self, id: str) -> None:
@@ -186,7 +187,7 @@ class Installer:
         async def fit(vm: Vm) -> Vm:
             return await self._unpacker.reserve_nics(source.adapt(vm).vm, notes)
 
-        async def unpack(as_import: Adapt) -> archive.UnpackedVm:
+        async def unpack(as_import: Adapt) -> UnpackedVm:
             """Unlike an import, the VM keeps its identity."""
             (vm, images), _ = await self._unpacker.unpack(
                 task, source, step.round, step.vm, fit, source.copy.pairing
@@ -205,9 +206,7 @@ class Installer:
                 await return_protection.begin(self._primaries.cluster, copy, vm)
             await self._verifier.begin(source.copy, step.round, vm)
             await turn.enter_async_context(self._saving)
-            return archive.UnpackedVm(
-                vm.model_copy(update={"generation": record.installed}), images
-            )
+            return UnpackedVm(vm.model_copy(update={"generation": record.installed}), images)
 
         async with turn:
             await self._imports.create_vm(task, step.vm, step.name, PoolChoice(), unpack, {})

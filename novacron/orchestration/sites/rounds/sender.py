@@ -33,7 +33,7 @@ from novacron.record import Record
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.traits import Holding, Resource, Traits
-from novacron.vm import archive
+from novacron.vm.archive.members import encode_vm_spec_json, image_origins, portable_spec
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmConflictError
@@ -149,8 +149,8 @@ class RoundSender:
             async with opening(vm_id, tracker, known) as (id, capture, views):
                 moment, frozen = Moment(id, capture.vm, capture.state, views), capture.frozen
                 taken_at, images = capture.taken_at or time.time(), self._inventory.images
-                vm = archive.portable_spec(moment.vm)
-                spec = archive.encode_vm_spec_json(vm, archive.image_origins(vm, images))
+                vm = portable_spec(moment.vm)
+                spec = encode_vm_spec_json(vm, image_origins(vm, images))
                 async with open_sources(self._pools, moment, images, tracker, known) as sources:
                     manifest = Manifest(
                         id=moment.id,

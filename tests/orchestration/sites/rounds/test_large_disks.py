@@ -12,7 +12,7 @@ from novacron.files.stored import new_id
 from novacron.orchestration.sites.rounds.frames import Channel
 from novacron.orchestration.sites.rounds.transmission import Progress, transmitting
 from novacron.units import GIB, MIB
-from novacron.vm import archive
+from novacron.vm.archive.members import encode_vm_spec_json
 from novacron.vm.errors import VmCapacityError
 from novacron.vm.site_copies.copy import SiteCopy
 from novacron.vm.site_copies.manifest import Manifest
@@ -63,7 +63,7 @@ class Primary:
     async def send(self):
         """Return the bytes that the round has read."""
         moment, progress = await self.track(), Progress()
-        spec = archive.encode_vm_spec_json(self.vm, {}).decode()
+        spec = encode_vm_spec_json(self.vm, {}).decode()
         async with link_to(self.copy) as link, transmitting(Channel(link), progress) as round:
             known = (await round.state()).parts
             async with open_sources(self.pools, moment, {}, "dr", known) as sources:

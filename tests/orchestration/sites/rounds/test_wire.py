@@ -19,7 +19,7 @@ from novacron.orchestration.sites.rounds.frames import Channel, Kind, Offer, Rou
 from novacron.orchestration.sites.rounds.transmission import Progress, transmitting
 from novacron.pacing.rates import Bucket
 from novacron.units import MIB
-from novacron.vm import archive
+from novacron.vm.archive.members import encode_vm_spec_json
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmInvalidError
 from novacron.vm.qemu.access import QemuGroup
 from novacron.vm.site_copies import clusters, connections, history, sources
@@ -68,7 +68,7 @@ class Primary:
         return [nbd.Extent(one * CLUSTER_BYTES, 1, nbd.DIRTY) for one in self._since]
 
     def manifest(self):
-        id, spec = secrets.token_hex(8), archive.encode_vm_spec_json(self.vm, {}).decode()
+        id, spec = secrets.token_hex(8), encode_vm_spec_json(self.vm, {}).decode()
         part = Part(member="root.qcow2", key="root", size_bytes=len(self.content), version=id)
         return Manifest(id=id, taken_at=1, spec=spec, parts=(part,))
 
