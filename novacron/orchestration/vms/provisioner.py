@@ -18,6 +18,7 @@ from novacron.orchestration.host.costs import (
     cost_of_new_vm,
 )
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.vms.lifetimes import lifetime_record
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.protection import check_no_import_writes, check_unprotected
 from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
@@ -282,8 +283,6 @@ class VmProvisioner:
             await self._delete(context, vm, to_trash=arguments.trash)
 
     async def _delete(self, context: TaskContext, vm: Vm, *, to_trash: bool) -> None:
-        from novacron.orchestration.vms.lifetimes import lifetime_record  # Here, to keep boot fast.
-
         notes = []
         if imported_disks(vm):
             notes.append(await (await self._power.live_imports.use()).cancel(vm.id))

@@ -35,6 +35,7 @@ from novacron.orchestration.vms.views import (
 )
 from novacron.pacing import stalls
 from novacron.parsing.project_names import name_beside
+from novacron.tasks import conditions
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
 from novacron.vm.errors import VmConflictError, VmInvalidError
@@ -110,8 +111,6 @@ class VmService:
 
     async def view(self, id: str) -> responses.Vm:
         """Return the details of one VM, with its disks, NICs and snapshots."""
-        from novacron.tasks import conditions  # Here, to keep boot fast.
-
         vm = self._inventory.get(id)
         conditions.show("VM", vm)
         guest = self._power.state(vm.id).guest
@@ -190,8 +189,6 @@ class VmService:
 
         Raises VmError, with nothing changed.
         """
-        from novacron.tasks import conditions  # Here, to keep boot fast.
-
         vm = self._inventory.get(request.vm)
         id = vm.id
         resizes = bool(request.cpus or request.memory_bytes)
