@@ -21,6 +21,7 @@ from novacron.orchestration.nodes.list_versions import ListVersions
 from novacron.orchestration.nodes.name_records import VM_NAMES, Holder, VmName
 from novacron.orchestration.nodes.vm_lookup import matches_vm
 from novacron.parsing.project_names import project_of
+from novacron.units import VmId
 from novacron.vm.storage.volumes import directory_of
 
 CANNOT_RUN = "a lightweight peer runs no VMs"
@@ -142,18 +143,18 @@ class PeerVms:
 
     def __init__(self, host: PeerHost) -> None:
         self._descriptions = host.descriptions
-        self._marked: set[str] = set()
+        self._marked: set[VmId] = set()
 
-    def vm_ids(self) -> Collection[str]:
-        return self._descriptions.keys()
+    def vm_ids(self) -> Collection[VmId]:
+        return [*map(VmId, self._descriptions)]
 
-    def marked_ids(self) -> Collection[str]:
+    def marked_ids(self) -> Collection[VmId]:
         return self._marked
 
-    async def mark_for_failover(self, id: str) -> None:
+    async def mark_for_failover(self, id: VmId) -> None:
         self._marked.add(id)
 
-    async def unmark_for_failover(self, id: str) -> None:
+    async def unmark_for_failover(self, id: VmId) -> None:
         self._marked.discard(id)
 
     def is_busy(self, id: str) -> bool:
@@ -168,19 +169,19 @@ class PeerVms:
     def is_running(self, id: str) -> bool:
         return False
 
-    async def set_watchdog(self, ids: Collection[str], until: float | None) -> Collection[str]:
+    async def set_watchdog(self, ids: Collection[VmId], until: float | None) -> Collection[VmId]:
         return ()
 
-    async def recorded_specs(self, ids: Collection[str]) -> Mapping[str, bytes]:
+    async def recorded_specs(self, ids: Collection[VmId]) -> Mapping[VmId, bytes]:
         """A node has these in its copy of the records, and ranks by them without a call."""
         return dict.fromkeys(ids, b"")
 
     async def rank_vms(
-        self, described: Mapping[str, bytes], lost: Collection[str], owners: Mapping[str, Owner]
-    ) -> Mapping[str, int | str]:
+        self, described: Mapping[VmId, bytes], lost: Collection[str], owners: Mapping[VmId, Owner]
+    ) -> Mapping[VmId, int | str]:
         return dict.fromkeys(described, CANNOT_RUN)
 
-    async def check_vms(self, described: Mapping[str, bytes]) -> Mapping[str, str]:
+    async def check_vms(self, described: Mapping[VmId, bytes]) -> Mapping[VmId, str]:
         raise AssertionError(CANNOT_RUN)
 
     async def adopt(

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from novacron.api.lists.cursors import Place, digest_of, read_cursor, write_cursor
 from novacron.api.lists.filters import Item, matcher, read_filter
 from novacron.api.lists.table import DEFAULT_LIMIT, LISTS
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -106,7 +107,7 @@ class Selection:
         return {**response, **page, "next_cursor": cursor}
 
     def enough_vms(
-        self, ids: Iterable[str], describe: Callable[[Collection[str]], Iterable[_Item]]
+        self, ids: Iterable[VmId], describe: Callable[[Collection[VmId]], Iterable[_Item]]
     ) -> list[_Item]:
         """Return the VMs that :meth:`apply` needs, having described few others of *ids*."""
         after = self.after[1] if self.after else ""

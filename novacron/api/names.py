@@ -36,6 +36,7 @@ from novacron.tasks.references import (
     may_be_prefix,
     unknown_error,
 )
+from novacron.units import VmId
 from novacron.vm.errors import VmError, VmNotFoundError
 
 if TYPE_CHECKING:
@@ -237,8 +238,9 @@ def with_vm_id(inventory: Inventory, request: Request) -> Request:
         return request  # The handler may know the id from the catalog, as of a lost node's VM.
     id = referenced_vm(inventory, reference).id
     if SEPARATOR in reference:
-        id = confined = IdInProject(id)
+        confined = IdInProject(id)
         confined.project = project_of(reference)
+        id = VmId(confined)
     return request.model_copy(update={"vm": id})
 
 

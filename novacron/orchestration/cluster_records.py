@@ -6,15 +6,16 @@ A standalone node starts it, and imports its code, only for a write.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, overload
 
 import trio
 
 from novacron.cluster.state.errors import StateUnavailableError
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
-    from novacron.cluster.collections.collection import Collection, T
+    from novacron.cluster.collections.collection import Collection, T, VmCollection
     from novacron.cluster.collections.service import Collections
     from novacron.cluster.state.component import StateComponent
     from novacron.cluster.state.sealing.service import ClusterSecrets
@@ -68,7 +69,11 @@ class ClusterRecords:
         """Whether a record that the views lack does not exist, as far as this node can know."""
         return self.is_synchronized or not self.is_in_cluster
 
-    def view(self, collection: Collection[T]) -> Mapping[str, T]:
+    @overload
+    def view(self, collection: VmCollection[T]) -> Mapping[VmId, T]: ...  # type: ignore[overload-overlap]
+    @overload
+    def view(self, collection: Collection[T]) -> Mapping[str, T]: ...
+    def view(self, collection: Collection[T]) -> Mapping[Any, T]:
         """Return the records by key. They may be stale; never keep the view across ``await``."""
         return {} if (collections := self.started) is None else collections.view(collection)
 
@@ -175,7 +180,7 @@ class ClusterRecords:
     def watch(
         self,
         collection: Collection[Any],
-        keys_of: Callable[[str], Iterable[str]] = lambda key: (key,),
+        keys_of: Callable[[Any], Iterable[str]] = lambda key: (key,),
     ) -> Watch:
         """Return a watch that enqueues ``keys_of(key)`` for each record that changes.
 
@@ -192,7 +197,7 @@ class ClusterRecords:
 
         return watch_collection
 
-    def renew_subscription(self, collection: Collection[T], changed: Callable[[str], None]) -> bool:
+    def renew_subscription(self, collection: Collection[T], changed: Callable[[Any], None]) -> bool:
         """For an index that calls this before each use. True means that it must be built anew."""
         collections, earlier = self.started, self._subscribed.get(changed)
         if collections is None or collections is earlier:
@@ -205,7 +210,7 @@ class ClusterRecords:
 
     async def follow(
         self,
-        subscriptions: Sequence[tuple[Collection[Any], Callable[[str], None]]],
+        subscriptions: Sequence[tuple[Collection[Any], Callable[[Any], None]]],
         reloaded: Callable[[], None] = lambda: None,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:

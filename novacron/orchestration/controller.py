@@ -16,7 +16,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
@@ -34,6 +34,8 @@ UNLIMITED: Final = sys.maxsize
 WHOLE: Final = ""
 """The only key of a controller that reconciles everything in one pass."""
 
+Key = TypeVar("Key", bound=str)
+"""What a controller's keys are, such as the ids of VMs."""
 Watch = Callable[["Controller"], Awaitable[object]]
 """Enqueues keys until it is cancelled. Everything is listed after its first ``await``, so a watch
 that subscribes later than that calls :meth:`Controller.enqueue_all` itself."""
@@ -174,7 +176,7 @@ class Controller(BackgroundWork):
     def __init__(
         self,
         name: str,
-        reconcile: Callable[[str], Awaitable[float | None]],
+        reconcile: Callable[[Key], Awaitable[float | None]],
         *,
         keys: Callable[[], Iterable[str]] = lambda: (WHOLE,),
         watches: Sequence[Watch] = (),
@@ -185,7 +187,7 @@ class Controller(BackgroundWork):
         expected: tuple[type[Exception], ...] = (),
     ) -> None:
         super().__init__(name)
-        self._reconcile = reconcile
+        self._reconcile: Callable[[Any], Awaitable[float | None]] = reconcile
         self._keys = keys
         self._watches = watches
         self._resync = math.inf if resync is None else resync

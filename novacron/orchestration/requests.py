@@ -10,6 +10,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, create_model,
 from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.hardware_requests import ChangedHardware, NewHardware, implied_fields
 from novacron.parsing.project_names import PROJECT_PATTERN
+from novacron.units import VmId
 from novacron.vm.networks.trunks import normalize_trunk
 from novacron.vm.settings import (
     FULL_NAME_PATTERN,
@@ -85,7 +86,9 @@ class OfVm(Request):
     """Identifies a VM."""
 
     # A client sends any reference. The gate replaces it with the id before a handler gets it.
-    vm: Reference = Field(description="The VM's name, id or id prefix.")
+    vm: Annotated[VmId, Field(**REFERENCE_LIMITS)] = Field(
+        description="The VM's name, id or id prefix."
+    )
 
 
 class PublishedPort(Request):

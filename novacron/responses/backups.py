@@ -3,6 +3,7 @@
 from typing import Annotated, NotRequired, TypedDict
 
 from novacron.responses.fields import Default, ManagedBy, Timestamp
+from novacron.units import VmId
 
 
 class BackupTarget(TypedDict):
@@ -151,7 +152,7 @@ class BackupSchedule(TypedDict):
     """Whether its project's members may change it. In the project default, its name is default_NAME."""
     may_delete: NotRequired[bool]
     """False if it keeps all backups whatever it says, as its project lacks delete-backups."""
-    vms_by_id: NotRequired[Annotated[dict[str, str], "The names of `vms`, by the VMs' ids."]]
+    vms_by_id: NotRequired[Annotated[dict[VmId, str], "The names of `vms`, by the VMs' ids."]]
 
 
 class BackupScheduleList(TypedDict):

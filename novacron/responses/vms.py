@@ -4,6 +4,7 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 
 from novacron.responses.fields import Default, ManagedBy
 from novacron.responses.vm_settings import ListedSettings, OtherSettings
+from novacron.units import VmId
 
 VmState = Literal[
     "creating",
@@ -59,7 +60,7 @@ FenceKind = Literal["locks", "watchdog", "storage", "none"]
 class VmSummary(ListedSettings):
     """Summary of a VM."""
 
-    id: Annotated[str, "The VM's permanent id."]
+    id: Annotated[VmId, "The VM's permanent id."]
     name: Annotated[str, "The VM's name, unique on this node."]
     project: NotRequired[
         Annotated[str, "The project, with which the name begins unless it is default."]

@@ -9,7 +9,7 @@ A whole id comes first, then a name, and an id prefix last: ``db01`` can be both
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 from novacron.errors import Missing, VmInvalidError, VmNotFoundError
 from novacron.parsing.project_names import (
@@ -21,6 +21,7 @@ from novacron.parsing.project_names import (
 )
 
 T = TypeVar("T")
+Id = TypeVar("Id", bound=str)
 
 MIN_ID_PREFIX_LENGTH = 4
 ID_LENGTH = 36
@@ -67,15 +68,15 @@ def is_within(reference: str, name: str) -> bool:
     return SEPARATOR not in reference or project_of(reference) == project_of(name)
 
 
-def best_matches(reference: str, names: Mapping[str, str], taken: Iterable[str] = ()) -> list[str]:
+def best_matches(reference: str, names: Mapping[Id, str], taken: Iterable[str] = ()) -> list[Id]:
     """Return the ids that *reference* means, of those that *names* maps to full names.
 
     *taken* has the names of things that are no candidates, such as the VMs of other nodes. Whoever
     types one of those does not mean an id.
     """
     text, name = short_name(reference).lower(), as_name(reference).lower()
-    if text in names and is_within(reference, names[text]):
-        return [text]
+    if (whole := _as_key(text, names)) and is_within(reference, names[whole]):
+        return [whole]
     named = [id for id, other in names.items() if other.lower() == name]
     if named or any(other.lower() == name for other in taken):
         return named
@@ -83,14 +84,14 @@ def best_matches(reference: str, names: Mapping[str, str], taken: Iterable[str] 
 
 
 def find(
-    reference: str, known: Mapping[str, T], name_of: Callable[[T], str], what: str, listing: str
+    reference: str, known: Mapping[Id, T], name_of: Callable[[T], str], what: str, listing: str
 ) -> T:
     """Look up an item of *known* by id, case-insensitive name or id prefix.
 
     Raises VmNotFoundError, with the closest name, or VmInvalidError if *reference* is ambiguous.
     """
-    if reference in known:
-        return known[reference]
+    if (whole := _as_key(reference, known)) is not None:
+        return known[whole]
     matching = best_matches(reference, {id: name_of(one) for id, one in known.items()})
     if len(matching) == 1:
         return known[matching[0]]
@@ -132,11 +133,16 @@ def unknown_error(what: str, reference: str, listing: str, similar: str = "") ->
     )
 
 
-def matching_ids(reference: str, ids: Collection[str]) -> list[str]:
+def matching_ids(reference: str, ids: Collection[Id]) -> list[Id]:
     """Return the ids that start with *reference*."""
     lowered = reference.lower()
-    if lowered in ids:
-        return [lowered]
+    if whole := _as_key(lowered, ids):
+        return [whole]
     if not MIN_ID_PREFIX_LENGTH <= len(lowered) < ID_LENGTH:
         return []
     return [id for id in ids if id.startswith(lowered)]
+
+
+def _as_key(text: str, ids: Collection[Id]) -> Id | None:
+    """Return *text* if it is one of *ids*, and so of their type."""
+    return cast("Id", text) if text in ids else None

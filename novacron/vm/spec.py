@@ -11,6 +11,7 @@ from pydantic import Field, field_serializer, field_validator
 
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
 from novacron.parsing.project_names import SEPARATOR, project_of
+from novacron.units import VmId
 from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
 from novacron.vm.settings import DiskBus, HardwareSettings, NicModel, PolicySettings
 from novacron.vm.versions import (
@@ -22,6 +23,8 @@ from novacron.vm.versions import (
     required_version,
 )
 
+NO_VM_ID = VmId("")
+"""Stands for no VM, or for one that has no id yet."""
 MAX_ANCESTORS = 16
 MAX_FORMER_NAMES = 8
 MEMORY_SLOTS = 32
@@ -31,6 +34,10 @@ _Imposed = Annotated[
     int | None, Since(FIRST_SPEC_VERSION), Field(exclude_if=lambda value: value is None)
 ]
 """While a limit is a project member's own: the administrator's above it, or 0. Otherwise None."""
+
+
+def new_vm_id() -> VmId:
+    return VmId(new_id())
 
 
 def next_generation(current: int) -> int:
@@ -203,7 +210,7 @@ class FirewallRule(Stored):
     """The first and last destination port; None for all."""
     peer_cidr: str | None = None
     peer_network: str | None = None
-    peer_vm: str | None = None
+    peer_vm: VmId | None = None
     """A VM's id, so that the rule follows a rename and never admits a later VM of that name."""
     peer_vm_name: str = ""  # for display, if that VM no longer exists
     governs: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
@@ -447,7 +454,7 @@ class VmSpec(Hardware, PolicySettings):
         None
     )
     """The cloud-init instance id; a change provisions the guest again. None means the VM's id."""
-    related_ids: Annotated[dict[str, str], Since(FIRST_SPEC_VERSION)] = {}  # noqa: RUF012
+    related_ids: Annotated[dict[str, VmId], Since(FIRST_SPEC_VERSION)] = {}  # noqa: RUF012
     """The ids of the VMs that ``after``, ``near`` and ``away_from`` name, by name."""
     removed_limits: Annotated[dict[str, int], Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = {}  # noqa: RUF012
     """By field, the tightest limit that an administrator had set on a device that is gone."""
@@ -472,7 +479,7 @@ class VmSpec(Hardware, PolicySettings):
 class Vm(VmSpec):
     """A VM's spec and its stored status. The run state comes from its QEMU."""
 
-    id: str = Field(default_factory=new_id)
+    id: VmId = Field(default_factory=new_vm_id)
     created_at: float = Field(default_factory=time.time)
     snapshots: tuple[Snapshot, ...] = ()
     current: str | None = None

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Protocol
 
+from novacron.units import VmId
+
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.lists.cursors import Place
@@ -16,7 +18,7 @@ class WantedPage(Protocol):
 
     def enough_vms(
         self,
-        ids: Iterable[str],
-        describe: Callable[[Collection[str]], Iterable[responses.VmSummary]],
+        ids: Iterable[VmId],
+        describe: Callable[[Collection[VmId]], Iterable[responses.VmSummary]],
     ) -> list[responses.VmSummary]:
         """Return the VMs that the page needs, having described few others of *ids*."""

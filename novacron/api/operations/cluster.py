@@ -15,6 +15,7 @@ from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.selftest.component import SelfTest
 from novacron.orchestration.vms.component import Vms
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
@@ -272,7 +273,7 @@ class Cluster(Group):
 
     async def _read_waiting_vms(
         self, neighbours: Sequence[Neighbour], caller: Caller
-    ) -> Mapping[str, AffectedVm]:
+    ) -> Mapping[VmId, AffectedVm]:
         if any(one.state == "silent" for one in neighbours):
             with suppress(VmUnavailableError):
                 return await (await self._use(VmFailover)).stranded.fates(

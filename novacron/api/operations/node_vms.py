@@ -13,6 +13,7 @@ from novacron.cluster.state.errors import StateError
 from novacron.orchestration.catalog.records import TAKEOVERS, VMS, takeover_key
 from novacron.orchestration.fence.keys import TAKEN_PREFIX
 from novacron.orchestration.nodes.vm_list import VmList
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -84,7 +85,7 @@ class NodeVms:
         responding = (own_node, *(one.node for one in neighbours if one.state == "answers"))
         self._names = {node.id: node.name for node in responding}
         local = {vm["id"]: vm for vm in own}
-        self._lists: dict[str, VmList | dict[str, responses.VmSummary]] = {own_id: local}
+        self._lists: dict[str, VmList | dict[VmId, responses.VmSummary]] = {own_id: local}
         self._lists.update((one.node.id, one.vms) for one in neighbours)
         self._up = set(self._names)
         self._ids = {own_id: [*local]} | {one.node.id: [*one.vms.ids()] for one in neighbours}
@@ -105,7 +106,7 @@ class NodeVms:
     def has_any(self, node: str) -> bool:
         return bool(self._ids[node])
 
-    def ids_on(self, node: str) -> Sequence[str]:
+    def ids_on(self, node: str) -> Sequence[VmId]:
         return self._ids[node]
 
     def failed_over(self) -> dict[str, list[tuple[str, responses.VmSummary]]]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from novacron.api.json_text import JsonText, encode
 from novacron.orchestration.nodes.vm_list import VmList
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -78,7 +79,7 @@ class _NodeRows:
     def __init__(self, name: str) -> None:
         self.name = name
         self.listed_at = 0.0
-        self.rows: dict[str, _Row] = {}
+        self.rows: dict[VmId, _Row] = {}
         self._vms = VmList()
 
     def update(self, vms: VmList, listed_at: float) -> None:

@@ -10,6 +10,7 @@ from novacron.orchestration.networks.nics import find_nic
 from novacron.orchestration.storage.disks import find_disk
 from novacron.security.errors import TokenNotFoundError
 from novacron.tasks.references import find
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -39,14 +40,14 @@ def pick_token(tokens: Iterable[responses.TokenView], id: str) -> responses.Toke
     )
 
 
-async def read_disk(services: VmServices, host: Host, vm_id: str, disk: str) -> responses.DiskView:
+async def read_disk(services: VmServices, host: Host, vm_id: VmId, disk: str) -> responses.DiskView:
     spec = host.inventory.get(vm_id)
     name, view = find_disk(spec, disk).name, await services.vms.view(spec.id)
     found = (one for one in view["disks"] if one["name"] == name)
     return only(found, "disk", name, f"novacron vm show {spec.name}")
 
 
-async def read_nic(services: VmServices, host: Host, vm_id: str, nic: str) -> responses.NicView:
+async def read_nic(services: VmServices, host: Host, vm_id: VmId, nic: str) -> responses.NicView:
     spec = host.inventory.get(vm_id)
     mac, view = find_nic(spec, nic).mac, await services.vms.view(spec.id)
     found = (one for one in view["nics"] if one["mac"] == mac)
@@ -54,7 +55,7 @@ async def read_nic(services: VmServices, host: Host, vm_id: str, nic: str) -> re
 
 
 async def read_snapshot(
-    services: VmServices, host: Host, vm_id: str, snapshot: str
+    services: VmServices, host: Host, vm_id: VmId, snapshot: str
 ) -> responses.SnapshotView:
     spec = host.inventory.get(vm_id)
     listing = f"novacron vm snapshots {spec.name}"

@@ -12,6 +12,7 @@ from novacron.orchestration.nodes.headlines import (
     NodeFacts,
     describe_situation,
 )
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -32,7 +33,7 @@ class SituationReader:
         nodes: NodeServices,
         fencing: FenceServices,
         vms: NodeVms,
-        waiting: Mapping[str, AffectedVm],
+        waiting: Mapping[VmId, AffectedVm],
     ) -> None:
         self._scope = scope
         self._departed = nodes.departures.departed

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from novacron.api.operations.remote_vms import list_remote_vms
 from novacron.orchestration.identity.listings import Listings
 from novacron.parsing.project_names import project_of
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -29,7 +30,7 @@ def local_page(
     )
 
 
-def _local_ids(inventory: Inventory, projects: Projects) -> set[str]:
+def _local_ids(inventory: Inventory, projects: Projects) -> set[VmId]:
     return {*inventory.vms} if projects is None else {vm.id for vm in inventory.vms_in(projects)}
 
 
@@ -52,7 +53,7 @@ class ClusterPage:
         """Return enough VMs of this node and of the others for *page*, as in the whole list."""
         local, here = self._inventory.vms, set[str]()
 
-        def describe(ids: Collection[str]) -> list[responses.VmSummary]:
+        def describe(ids: Collection[VmId]) -> list[responses.VmSummary]:
             own, neighbours, lost = Listings(
                 self._vms.summarize(local[id] for id in ids if id in local),
                 self._neighbours,

@@ -33,6 +33,7 @@ from novacron.http.asgi import Receive, Scope, Send, StopSignal, respond_in_part
 from novacron.orchestration.failover.component import VmFailover
 from novacron.orchestration.host.vm_references import matching_vms
 from novacron.security.access.policy import RULES
+from novacron.units import VmId
 from novacron.vm.errors import VmNotFoundError, VmUnavailableError
 
 if TYPE_CHECKING:
@@ -250,7 +251,7 @@ class Router:
             failover = None
         stranded = failover.stranded if failover else None
 
-        def stranded_vm_handler(stranded: StrandedVms, id: str) -> Handler:
+        def stranded_vm_handler(stranded: StrandedVms, id: VmId) -> Handler:
             """Return the handler for a VM whose node is down: it can be read, but other calls
             raise."""
             if operation.name != "vm.read":

@@ -50,6 +50,10 @@ class Collection(Generic[T]):
         return self._record.model_validate_json(value)
 
 
+class VmCollection(Collection[T]):
+    """A collection whose keys are the ids of VMs."""
+
+
 def prefix_of(key: str) -> str:
     """Return the prefix of the collection that *key* belongs to."""
     root = VOTERS_ONLY_PREFIX if key.startswith(VOTERS_ONLY_PREFIX) else PREFIX

@@ -6,6 +6,7 @@ The fencing token is the revision at which a node became owner; older tokens are
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import TypeVar
 
 from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX
 from novacron.cluster.state.store import Delete, Expect, Put, Revision, StateStore
@@ -13,6 +14,8 @@ from novacron.record import Record
 
 UNOWNED = ""
 """The owner of a resource that any capable node may take."""
+
+Resource = TypeVar("Resource", bound=str)
 
 
 class Owner(Record):
@@ -65,7 +68,7 @@ class ResourceOwners:
         expected = [Expect(self._ownership_key(resource), token), *only_if]
         return await self._set_owner(resource, expected, to, also)
 
-    async def disown(self, tokens: Mapping[str, Revision]) -> Revision | None:
+    async def disown(self, tokens: Mapping[Resource, Revision]) -> Revision | None:
         """Leave all of these resources to any node; return None, and leave none, on a stale token."""
         keys = {self._ownership_key(resource): token for resource, token in tokens.items()}
         return await self._store.commit(
@@ -86,7 +89,7 @@ class ResourceOwners:
         )
 
     async def take_over(
-        self, resources: Mapping[str, Vacancy], *also: Put, only_if: Sequence[Expect] = ()
+        self, resources: Mapping[Resource, Vacancy], *also: Put, only_if: Sequence[Expect] = ()
     ) -> Revision | None:
         """Take over all of these unowned or fenced nodes' resources, and return their new token.
 

@@ -13,6 +13,7 @@ from novacron.orchestration.backups.sources import BackupSources
 from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.live_copies.copies import RETRY
+from novacron.units import VmId
 from novacron.vm.live import attached_backup
 from novacron.vm.spec import BackupChain, Vm
 
@@ -67,14 +68,14 @@ class BackupAttachments:
             await self._sources.serve(vm.id, vm.name, [chain])
             await attached_backup.attach(guest, chain)
 
-    async def detach(self, id: str) -> None:
+    async def detach(self, id: VmId) -> None:
         """The calling task holds the VM. Raises VmConflictError if the guest holds on."""
         if guest := self._power.state(id).running_guest:
             await attached_backup.detach(guest)
         async with self._sources.locked(id):
             await self._end(id)
 
-    async def _reconcile(self, id: str) -> float | None:
+    async def _reconcile(self, id: VmId) -> float | None:
         async with self._sources.locked(id):
             chain, guest = self._chains.get(id), self._power.state(id).running_guest
             if chain is None or guest is None or not await attached_backup.is_attached(guest):
@@ -83,7 +84,7 @@ class BackupAttachments:
             await self._sources.serve(id, guest.name, [chain])
         return POLL_INTERVAL_SECONDS
 
-    async def _end(self, id: str) -> None:
+    async def _end(self, id: VmId) -> None:
         await self._sources.release(id)
         await trio.Path(self._directory / f"{id}.json").unlink(missing_ok=True)
         self._chains.pop(id, None)

@@ -35,6 +35,7 @@ from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.parsing.text import format_count
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.traits import Resource, Traits
+from novacron.units import VmId
 from novacron.vm.backups.index import Backup, Index, plausible
 from novacron.vm.backups.manifest import Lineage, Manifest
 from novacron.vm.backups.reader import BackupReader
@@ -299,7 +300,7 @@ class ClusterRestores:
             return Place(own.id, own.name), result
 
     async def _relink(
-        self, nodes: Sequence[Node], new_ids: Mapping[str, str], outcome: _Outcome
+        self, nodes: Sequence[Node], new_ids: Mapping[VmId, VmId], outcome: _Outcome
     ) -> None:
         for node in nodes if new_ids else ():
             try:
@@ -308,7 +309,7 @@ class ClusterRestores:
                 outcome.failures.append(f"firewall rules and start order on {node.name}: {exc}")
 
     async def _save_schedules(
-        self, plan: Plan, new_ids: Mapping[str, str], outcome: _Outcome
+        self, plan: Plan, new_ids: Mapping[VmId, str], outcome: _Outcome
     ) -> None:
         """Add the plan's schedules; those and the ones of an earlier run then name the restored VMs."""
 

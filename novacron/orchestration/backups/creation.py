@@ -43,6 +43,7 @@ from novacron.orchestration.storage.temporary_snapshots import (
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Reading, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.backups.index import Backup, plausible
 from novacron.vm.backups.manifest import ClusterOutline
 from novacron.vm.backups.writer import BackupWriter, bitmap_name
@@ -70,7 +71,7 @@ class BackupTask(TaskArguments):
         reads=Reading(id_at="vm", reader="backup"),
         holds=None,
     )
-    vm: str
+    vm: VmId
     target: str
     full: bool = False
     schedule: str = ""
@@ -230,7 +231,7 @@ class BackupCreation:
         view = self._library.cluster.view
         applying = ScheduleIndex(schedules, view(MEMBER_SCHEDULES), view(PROJECTS)).values()
         return ClusterOutline(
-            vms=self._library.vms(vms),
+            vms=self._library.vms({VmId(id): record for id, record in vms.items()}),
             networks=[definition_of(one) for _, one in sorted(networks.items())],
             schedules=[one.model_dump(mode="json") for one in schedules.values()],
             target=target,

@@ -37,6 +37,7 @@ from novacron.parsing.project_names import with_project
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.backups.reader import BackupReader, RestoredDisk
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import optional_devices, validate_devices, writable_disks
@@ -63,7 +64,7 @@ class ReplaceTask(CostlyTask):
         reads=None,
         holds=None,
     )
-    vm: str
+    vm: VmId
     target: str
     source: str
     at: float | None
@@ -113,7 +114,7 @@ class DetachTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
 
 
 class ApplyTask(TaskArguments):
@@ -135,7 +136,7 @@ class ApplyTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     parent: str  # the task that has downloaded the disks
 
 
@@ -162,7 +163,7 @@ class PlugTask(ApplyTask):
 
 class DiscardRestored(UndoStep):
     KIND = "discard_restored_disks"
-    id: str
+    id: VmId
     snapshot: str
     volumes: tuple[tuple[str, str], ...]
     files: tuple[str, ...]
@@ -211,7 +212,7 @@ class BackupDisks:
         )
         return await self._enqueue(AttachTask, request, vm, caller, usable)
 
-    async def detach(self, id: str, caller: str) -> Task:
+    async def detach(self, id: VmId, caller: str) -> Task:
         vm = self._inventory.get(id)
         return await self._tasks.enqueue(
             DetachTask(id=vm.id), vm.name, caller=caller, holds=[vm.id]

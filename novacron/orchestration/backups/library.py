@@ -32,6 +32,7 @@ from novacron.tasks.visibility import (
     BACKUP_SUBJECT,
     TARGET_SUBJECT,
 )
+from novacron.units import VmId
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.location import Location
 from novacron.vm.backups.locks import ResticNode
@@ -41,7 +42,7 @@ from novacron.vm.backups.repository import Repository
 from novacron.vm.backups.restic import Restic
 from novacron.vm.backups.writer import Progress
 from novacron.vm.errors import VmNotFoundError, VmUnavailableError
-from novacron.vm.spec import Vm
+from novacron.vm.spec import NO_VM_ID, Vm
 
 
 class BackupLibrary:
@@ -112,7 +113,9 @@ class BackupLibrary:
             Restic(target.name, self.location(target), self._cache, notify, self.restic_node)
         )
 
-    async def open(self, task: TaskContext, name: str, vm_id: str = "") -> tuple[Repository, Index]:
+    async def open(
+        self, task: TaskContext, name: str, vm_id: VmId = NO_VM_ID
+    ) -> tuple[Repository, Index]:
         """Open a target, and list the backups of all VMs or of one."""
         task.progress(f"listing the backups in {name}")
         repository = self.repository(await self.find_target(name), task)
@@ -133,7 +136,7 @@ class BackupLibrary:
         return "" if is_name else BACKUP_SUBJECT + source
 
     def census(
-        self, records: Mapping[str, VmRecord] | None = None, *, just_asked: bool = False
+        self, records: Mapping[VmId, VmRecord] | None = None, *, just_asked: bool = False
     ) -> Census:
         """See :func:`take_census`."""
         own, others = self._neighbours.own, self._neighbours.cached()
@@ -141,7 +144,7 @@ class BackupLibrary:
             self.cluster, own, self._inventory.vms, others, just_asked=just_asked, records=records
         )
 
-    def vms(self, fresh: Mapping[str, VmRecord] | None = None) -> list[Lineage]:
+    def vms(self, fresh: Mapping[VmId, VmRecord] | None = None) -> list[Lineage]:
         """Return the cluster's VMs, also those of nodes that are down; this node's come first."""
         vms = self.census(fresh).vms.values()
         return [Lineage(id=vm.id, name=vm.name, ancestors=dict(vm.ancestors)) for vm in vms]
@@ -210,10 +213,10 @@ class BackupLibrary:
         backup = self.choose(index, target, source, at, usable)
         return await BackupReader.open(repository, index, backup, byte_progress(task))
 
-    def status(self, vm_id: str) -> BackupStatus:
+    def status(self, vm_id: VmId) -> BackupStatus:
         return self._own_status.get(vm_id) or self.cluster.view(STATUS).get(vm_id) or BackupStatus()
 
-    def update_status(self, vm_id: str, change: Callable[[BackupStatus], object]) -> None:
+    def update_status(self, vm_id: VmId, change: Callable[[BackupStatus], object]) -> None:
         """Publish the status of a local VM after *change* has modified a copy of it."""
         if vm_id in self._inventory.vms and self.cluster.started is not None:
             status = self._own_status[vm_id] = self.status(vm_id).model_copy(deep=True)

@@ -10,6 +10,7 @@ from novacron.orchestration.backups.sources import BackupSources
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.live_copies.copies import LiveCopies
+from novacron.units import VmId
 from novacron.vm.backups.disk_server import DiskServer
 from novacron.vm.errors import VmError
 from novacron.vm.spec import BackupChain, Vm
@@ -31,7 +32,7 @@ class RestoreCopies(LiveCopies):
         self._sources = BackupSources("restore", library, host.hypervisor)
         super().__init__(host, fence, self._sources.watch)
 
-    async def expect(self, id: str, target: str) -> None:
+    async def expect(self, id: VmId, target: str) -> None:
         """Launch the server of the VM that the calling task is about to create. Raises VmError."""
         async with self._locked(id):
             self._without_copier.add(id)
@@ -39,7 +40,7 @@ class RestoreCopies(LiveCopies):
             await self._sources.launch(id, target)
 
     async def begin(
-        self, id: str, vm_name: str, chains: Sequence[BackupChain], manifest: str
+        self, id: VmId, vm_name: str, chains: Sequence[BackupChain], manifest: str
     ) -> DiskServer:
         """Hold and serve a backup for the VM that was expected."""
         async with self._locked(id):
@@ -49,7 +50,7 @@ class RestoreCopies(LiveCopies):
     def _is_own(self, vm: Vm) -> bool:
         return bool(restored_chains(vm))
 
-    def _served_vm_ids(self) -> set[str]:
+    def _served_vm_ids(self) -> set[VmId]:
         return self._sources.vm_ids()
 
     async def _serve(self, vm: Vm) -> None:
@@ -60,5 +61,5 @@ class RestoreCopies(LiveCopies):
         problem = server.problem
         return server.error(restored_chains(vm)[0].target, problem) if problem else None
 
-    async def _release(self, id: str) -> None:
+    async def _release(self, id: VmId) -> None:
         await self._sources.release(id)

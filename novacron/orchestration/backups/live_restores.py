@@ -17,6 +17,7 @@ from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import check_done
 from novacron.tasks.traits import Resource, Traits
+from novacron.units import VmId
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmError
@@ -63,12 +64,12 @@ class LiveRestores:
             arguments, restore.subject, caller=restore.caller, resumes=True
         )
 
-    async def prepare(self, id: str, request: RestoreBackup) -> None:
+    async def prepare(self, id: VmId, request: RestoreBackup) -> None:
         """Let the server of the new VM *id* derive its key while restic finds the backup."""
         await self._copies.expect(id, request.target)
 
     async def defer_disks(
-        self, task: TaskContext, id: str, name: str, request: RestoreBackup, reader: BackupReader
+        self, task: TaskContext, id: VmId, name: str, request: RestoreBackup, reader: BackupReader
     ) -> None:
         """Make *reader* leave the disks of the new VM *id* in the target, and serve them from there."""
         chains = {disk.name: reader.chain(disk) for disk in writable_disks(reader.manifest.vm)}
@@ -82,7 +83,7 @@ class LiveRestores:
         restore = Task(id=arguments.restore, kind="")
         restored = await run_child(self._tasks, restore, task, task.progress)
         check_done(restored)
-        vm = self._inventory.get(restored.holds[0])
+        vm = self._inventory.get(VmId(restored.holds[0]))
         task.progress(f"starting {vm.name}")
         start = await self._tasks.enqueue(
             StartTask(id=vm.id), vm.name, caller=task.task.caller, holds=[vm.id], resumes=True

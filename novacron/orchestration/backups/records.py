@@ -12,6 +12,7 @@ from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, S
 from novacron.cluster.state.store import Put
 from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.parsing.project_names import SEPARATOR, is_test_project, project_of
+from novacron.units import VmId
 from novacron.vm.backups.location import Location
 
 _SECRET_FIELDS: Final = {"password", "s3_access_key_id", "s3_secret_key", "ssh_key"}
@@ -65,7 +66,7 @@ class _Targets(Collection[Target]):
 class Schedule(SharedRecord):
     name: str
     target: str
-    vms: dict[str, str] | None
+    vms: dict[VmId, str] | None
     """The name that each VM had, by id; None for all VMs."""
     tags: tuple[str, ...] = ()
     """Adds to ``vms``, which is then never None. An older node reads only ``vms``, and misses
@@ -94,7 +95,7 @@ class Schedule(SharedRecord):
     project_created_at: Annotated[float, OMITTED_IF_EMPTY] = 0.0
     """Ties a members' schedule to its project, as a token is."""
 
-    def covers(self, vm_id: str, vm_name: str, tags: Iterable[str]) -> bool:
+    def covers(self, vm_id: VmId, vm_name: str, tags: Iterable[str]) -> bool:
         if not may_cover(self.name, vm_name):
             return False
         return self.vms is None or vm_id in self.vms or any(tag in self.tags for tag in tags)

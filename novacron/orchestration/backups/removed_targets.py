@@ -17,6 +17,7 @@ from novacron.orchestration.watches import watch_events, watch_signal
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.backups.writer import bitmap_name
 from novacron.vm.spec import Vm
 from novacron.vm.storage.bitmaps import BACKUP_PREFIX
@@ -47,7 +48,7 @@ class ReleaseBitmapsTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
 
 
 class RemovedTargets:
@@ -71,7 +72,7 @@ class RemovedTargets:
         )
         host.tasks.register(ReleaseBitmapsTask, self._release)
 
-    async def _reconcile(self, id: str) -> float | None:
+    async def _reconcile(self, id: VmId) -> float | None:
         if (vm := self._inventory.vms.get(id)) is None or not self._drivers(vm):
             return None
         if self._tasks.busy(id) or _is_in_use(vm):

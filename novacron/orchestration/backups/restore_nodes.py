@@ -22,8 +22,9 @@ from novacron.placement import hosts
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import ENDED, Task, check_done
+from novacron.units import VmId
 from novacron.vm.errors import VmNotFoundError, VmUnresponsiveError
-from novacron.vm.spec import Vm
+from novacron.vm.spec import NO_VM_ID, Vm
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -55,7 +56,7 @@ class RestoreView(PeerMessage):
 
 
 class Relink(PeerMessage):
-    new_ids: dict[str, str]
+    new_ids: dict[VmId, VmId]
 
 
 class Offer(PeerMessage):
@@ -146,7 +147,7 @@ class RestoreNodes:
         patience, lost = Patience(SILENCE_SECONDS, POLL_SECONDS), partial(_lost_track, node)
         return await follow_task(watch, lambda view: view["state"] in ENDED, patience, lost=lost)
 
-    async def relink(self, node: Node, new_ids: Mapping[str, str]) -> None:
+    async def relink(self, node: Node, new_ids: Mapping[VmId, VmId]) -> None:
         """Make the restored VMs on *node* refer to each other, also those of an earlier run."""
         request = Relink(new_ids=dict(new_ids))
         if node.id == self.own.id:
@@ -219,13 +220,15 @@ def _with_stopped(host: hosts.Host, vms: list[responses.VmSummary]) -> hosts.Hos
     )
 
 
-def _relinked(vm: Vm, new_ids: Mapping[str, str]) -> Vm:
+def _relinked(vm: Vm, new_ids: Mapping[VmId, VmId]) -> Vm:
     """Return *vm* with its start order, affinities and firewall referring to the restored VMs."""
     related = {name: new_ids.get(id, id) for name, id in vm.related_ids.items()}
     firewall = vm.firewall
     if firewall is not None:
         rules = tuple(
-            rule.model_copy(update={"peer_vm": new_ids.get(rule.peer_vm or "", rule.peer_vm)})
+            rule.model_copy(
+                update={"peer_vm": new_ids.get(rule.peer_vm or NO_VM_ID) or rule.peer_vm}
+            )
             for rule in firewall.rules
         )
         firewall = firewall.model_copy(update={"rules": rules})

@@ -19,6 +19,7 @@ from novacron.orchestration.networks.ledger import listen_addresses_overlap, por
 from novacron.orchestration.networks.records import GuestNetwork, NicRecord
 from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.backups.manifest import Lineage, Manifest, VmAtSite
 from novacron.vm.errors import VmError
 from novacron.vm.spec import Nic, Publish, Vm
@@ -96,7 +97,7 @@ def _is_restored_as(choice: Choice, vm: Lineage) -> bool:
 
 def new_ids(
     selection: Selection, vms: Sequence[Lineage], away: Sequence[VmAtSite] = ()
-) -> dict[str, str]:
+) -> dict[VmId, VmId]:
     """Return the id of the one of *vms* that was restored for each former id."""
     by_name = {vm.name.lower(): vm for vm in vms}
     alive = {vm.id for vm in vms} | {vm.id for vm in away}
@@ -106,12 +107,14 @@ def new_ids(
         if (vm := by_name.get(one.vm.name.lower())) and _is_restored_as(one, vm)
     ]
     chosen = {one.vm.id for one in selection.choices}
-    found = {id: new for old, new in reversed(pairs) for id in old.ancestors if id not in chosen}
+    found = {
+        VmId(id): new for old, new in reversed(pairs) for id in old.ancestors if id not in chosen
+    }
     found |= {old.id: new for old, new in pairs}
     return {old: new for old, new in found.items() if old not in alive}
 
 
-def relinked(schedule: Schedule, plan: Plan, new_ids: Mapping[str, str]) -> Schedule:
+def relinked(schedule: Schedule, plan: Plan, new_ids: Mapping[VmId, str]) -> Schedule:
     """Return *schedule* with the ids of the restored VMs.
 
     One that runs has followed its VMs so far, and must not pass from a deleted one to its drill.

@@ -33,6 +33,7 @@ from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.references import as_name
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.archive.installation import UnpackedVm
 from novacron.vm.backups.index import Index
 from novacron.vm.backups.manifest import Lineage
@@ -73,7 +74,7 @@ class RestoreTask(CostlyTask):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     request: RestoreBackup
     changes: PlannedChanges | None = None
     usable: Projects = frozenset()
@@ -202,7 +203,7 @@ def _new_name(request: RestoreBackup, former: str) -> str:
 
 
 async def run_subtask(
-    tasks: Tasks, parent: TaskContext, arguments: TaskArguments, vm_name: str, vm_id: str
+    tasks: Tasks, parent: TaskContext, arguments: TaskArguments, vm_name: str, vm_id: VmId
 ) -> Task:
     """Run a task that holds a VM, and is cancelled with *parent*. Raises its error."""
     child = await tasks.enqueue(arguments, vm_name, caller=parent.task.caller, holds=[vm_id])

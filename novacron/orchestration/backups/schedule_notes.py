@@ -9,10 +9,12 @@ from novacron.orchestration.backups.schedule_index import ScheduleIndex
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.hooks import RestoredVm
 from novacron.parsing.project_names import project_of
+from novacron.units import VmId
+from novacron.vm.spec import NO_VM_ID
 
 
 def note_on_leaving(
-    cluster: ClusterRecords, vm_id: str, name: str, tags: Sequence[str], site: str
+    cluster: ClusterRecords, vm_id: VmId, name: str, tags: Sequence[str], site: str
 ) -> str:
     """Return a sentence if a schedule covers the VM, which goes or has gone to *site*."""
     if not (schedules := active_schedules(cluster, vm_id, name, tags)):
@@ -24,7 +26,7 @@ def note_on_leaving(
 
 
 def notes_on_move(
-    cluster: ClusterRecords, vm_id: str, old_name: str, new_name: str, tags: Sequence[str]
+    cluster: ClusterRecords, vm_id: VmId, old_name: str, new_name: str, tags: Sequence[str]
 ) -> list[str]:
     """Return what ends if the new name puts the VM into another project."""
     old, new = project_of(old_name), project_of(new_name)
@@ -49,14 +51,14 @@ def notes_on_restore(cluster: ClusterRecords, restore: RestoredVm) -> list[str]:
     return [
         f"unlike the original, {name} gets no backups by schedule {schedule.name}"
         for _, schedule in sorted(ScheduleIndex.of(cluster).items())
-        if not schedule.paused and not schedule.covers("", name, original.tags)
+        if not schedule.paused and not schedule.covers(NO_VM_ID, name, original.tags)
         # Another project's schedule is not the caller's business.
         if may_cover(schedule.name, original.name) and restore.is_left_out_by(schedule.vms or {})
     ]
 
 
 def active_schedules(
-    cluster: ClusterRecords, vm_id: str, name: str, tags: Sequence[str]
+    cluster: ClusterRecords, vm_id: VmId, name: str, tags: Sequence[str]
 ) -> list[str]:
     schedules = ScheduleIndex.of(cluster).for_vms([name])
     return sorted(one.name for one in schedules if not one.paused and one.covers(vm_id, name, tags))

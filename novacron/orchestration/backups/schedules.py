@@ -23,6 +23,7 @@ from novacron.parsing.project_names import SEPARATOR, project_of, with_project
 from novacron.system.time_zones import find_time_zone, host_time_zone
 from novacron.tasks import conditions
 from novacron.tasks.references import find
+from novacron.units import VmId
 from novacron.vm.errors import VmInvalidError
 
 if TYPE_CHECKING:
@@ -126,7 +127,7 @@ class BackupSchedules:
         hidden = [id for id, name in away.items() if name.lower() in hiding and id not in names]
         return {id: named[id] for id in hidden} | found
 
-    def _problem(self, schedule: Schedule, vm_id: str) -> str:
+    def _problem(self, schedule: Schedule, vm_id: VmId) -> str:
         """From the shared status, so that it also covers a node that is down or too old."""
         status = self._library.status(vm_id)
         done = status.done.get(schedule.name)
@@ -227,7 +228,7 @@ def _members_problems(schedule: Schedule, *, may_delete: bool) -> Iterator[str]:
         )
 
 
-def _away_names(census: Census, named: Mapping[str, str]) -> dict[str, str]:
+def _away_names(census: Census, named: Mapping[VmId, str]) -> dict[str, str]:
     """Return the names, by id, that mean a VM at another site, or a *named* one on its way back.
 
     Among namesakes, *named* ids win.
@@ -238,7 +239,7 @@ def _away_names(census: Census, named: Mapping[str, str]) -> dict[str, str]:
     return {id: away[id] for name, id in by_name.items() if name not in taken}
 
 
-def _arriving_names(census: Census, named: Mapping[str, str]) -> dict[str, str]:
+def _arriving_names(census: Census, named: Mapping[VmId, str]) -> dict[VmId, str]:
     return {id: name for id, name in named.items() if census.is_arriving(id)}
 
 

@@ -10,6 +10,7 @@ from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.live_copies.kept_secrets import KeptSecrets
 from novacron.orchestration.live_copies.locks import VmLocks
+from novacron.units import VmId
 from novacron.vm.backups.disk_server import DiskServer
 from novacron.vm.backups.location import Location
 from novacron.vm.hypervisor import Hypervisor
@@ -28,26 +29,26 @@ class BackupSources:
         self._use = use
         self._library = library
         self._hypervisor = hypervisor
-        self._servers: dict[str, DiskServer] = {}
+        self._servers: dict[VmId, DiskServer] = {}
         self.locked = VmLocks().locked
 
-    def vm_ids(self) -> set[str]:
+    def vm_ids(self) -> set[VmId]:
         """Return the VMs that have something to release."""
         kept = kept_locations.vm_ids() if self._use == "restore" else ()
         return {*self._servers, *kept, *self._library.holds.own_vm_ids(self._use)}
 
-    def server(self, id: str) -> DiskServer:
+    def server(self, id: VmId) -> DiskServer:
         if id not in self._servers:
             self._servers[id] = DiskServer(self._hypervisor.directory(id) / _SOCKETS[self._use])
         return self._servers[id]
 
-    async def launch(self, id: str, target: str) -> None:
+    async def launch(self, id: VmId, target: str) -> None:
         """Start the VM's server before its files are known. Raises VmError."""
         location = self._library.location(await self._library.find_target(target))
         await self.server(id).launch(location, target)
 
     async def serve(
-        self, id: str, vm_name: str, chains: Sequence[BackupChain], manifest: str = ""
+        self, id: VmId, vm_name: str, chains: Sequence[BackupChain], manifest: str = ""
     ) -> DiskServer:
         """Start the VM's server unless it runs with the target's present keys. Raises VmError."""
         server = self.server(id)
@@ -59,7 +60,7 @@ class BackupSources:
             await server.start(location, chains, manifest)
         return server
 
-    async def release(self, id: str) -> None:
+    async def release(self, id: VmId) -> None:
         if (server := self._servers.pop(id, None)) is not None:
             await server.close()
         if self._use == "restore":

@@ -24,6 +24,7 @@ from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.parsing.project_names import is_test_project, project_of
 from novacron.security.access.scope import EVERYTHING, ProjectScope
 from novacron.tasks.references import as_name, find
+from novacron.units import VmId
 from novacron.vm.errors import VmNotFoundError
 
 if TYPE_CHECKING:
@@ -145,7 +146,7 @@ class BackupOverview:
         listing = coverage.listing_of(target, index, free_bytes, problems, time.time())
         return listing._replace(is_cached=is_cached)
 
-    def _backups(self, listings: Sequence[Listing], vm_id: str) -> list[responses.VmBackup]:
+    def _backups(self, listings: Sequence[Listing], vm_id: VmId) -> list[responses.VmBackup]:
         views = [
             backup_view(one.target.name, backup, whole=not one.listed.missing_files(backup))
             for one in listings

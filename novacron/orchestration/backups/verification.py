@@ -23,14 +23,14 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import as_name
 from novacron.tasks.traits import Holding, Resource, Traits
-from novacron.units import GIB
+from novacron.units import GIB, VmId
 from novacron.vm.archive import installation
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.errors import VmInvalidError, VmUnresponsiveError
 from novacron.vm.live import disk_setup
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import PolicySettings
-from novacron.vm.spec import Vm
+from novacron.vm.spec import NO_VM_ID, Vm
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -66,7 +66,7 @@ class VerifyTask(TaskArguments):
 
 class RemoveTrialVm(UndoStep):
     KIND = "remove_trial_vm"
-    id: str
+    id: VmId
     pool: str
 
 
@@ -108,7 +108,7 @@ class BackupVerification:
         target = await self._library.find_target(request.target)
         attempt = Attempt(request.boot, arguments.schedule, arguments.run_at)
         # A schedule vouches for the VM itself, not for one that it was restored from.
-        vm_id = request.source if arguments.schedule else ""
+        vm_id = VmId(request.source) if arguments.schedule and request.source else NO_VM_ID
         try:
             repository, index = await self._library.open(task, target.name, vm_id)
             backup = self._library.choose(
@@ -196,5 +196,5 @@ class BackupVerification:
             await installation.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)
 
 
-def _trial_name(vm_id: str) -> str:
+def _trial_name(vm_id: VmId) -> str:
     return f"verify-{vm_id[:8]}"

@@ -20,6 +20,7 @@ from novacron.orchestration.backups.records import (
 )
 from novacron.record import Record
 from novacron.tasks.events import Events
+from novacron.units import VmId
 from novacron.vm.backups.index import MAX_CLOCK_SKEW_SECONDS, Backup, Index, plausible
 from novacron.vm.backups.messages import BackupDamagedError
 
@@ -41,7 +42,7 @@ class VerificationLog:
         self._own: dict[str, Verifications] = {}
         """What this node has published, which takes until there is a quorum."""
 
-    def of(self, target: Target, vm_id: str) -> tuple[Finding, ...]:
+    def of(self, target: Target, vm_id: VmId) -> tuple[Finding, ...]:
         """Return the findings on a VM's backups in *target*, oldest first."""
         key = _key(target, vm_id)
         shared = self._library.cluster.view(VERIFICATIONS).get(key)
@@ -84,7 +85,7 @@ class VerificationLog:
             raise
         add("intact")
 
-    def add_failure(self, target: Target, vm_id: str, attempt: Attempt, error: Exception) -> None:
+    def add_failure(self, target: Target, vm_id: VmId, attempt: Attempt, error: Exception) -> None:
         """Record that a schedule's verification did not get as far as a backup."""
         finding = Finding(at=0, outcome="failed", **attempt._asdict())
         for vm in self._library.vms():
@@ -101,7 +102,7 @@ class VerificationLog:
     def _add(
         self,
         target: Target,
-        vm_id: str,
+        vm_id: VmId,
         vm_name: str,
         finding: Finding,
         outcome: Outcome,
@@ -132,7 +133,7 @@ class VerificationLog:
                 cluster.publish(VERIFICATIONS, key, lambda _: None)
 
 
-def _key(target: Target, vm_id: str) -> str:
+def _key(target: Target, vm_id: VmId) -> str:
     return f"{target.name}/{vm_id}"
 
 

@@ -28,6 +28,7 @@ from novacron.orchestration.watches import whole
 from novacron.placement.load import WINDOW_SECONDS, Load, Trend, assumed_load, demand, total_load
 from novacron.placement.moves import RETURN_SECONDS
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 
@@ -60,7 +61,7 @@ class Reading(Record):
 
     at: float  # Trio's clock
     host: CpuUse
-    cpu_seconds: Mapping[tuple[str, int], float]
+    cpu_seconds: Mapping[tuple[VmId, int], float]
     """By the id of the VM and the pid of its QEMU."""
     migrating: Collection[str] = ()
     """The ids of the VMs that are arriving or leaving."""
@@ -87,7 +88,7 @@ class LoadMeter:
         )
         host.inventory.observers.append(self._forget_departed)
 
-    def report(self) -> tuple[ReportedLoad | None, dict[str, Load]]:
+    def report(self) -> tuple[ReportedLoad | None, dict[VmId, Load]]:
         """Return the host's predicted load and those of its running VMs, as far as they are known."""
         limit_seconds = STALE_INTERVALS * balancing_of(self._cluster).interval_seconds
         if self._sampled_at is None or abs(time.time() - self._sampled_at) > limit_seconds:

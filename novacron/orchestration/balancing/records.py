@@ -12,7 +12,7 @@ from pydantic import Field
 from novacron.cluster.collections.collection import Collection, SharedRecord
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.placement.load import WINDOW_SECONDS
-from novacron.units import GIB
+from novacron.units import GIB, VmId
 
 MAX_MOVES: Final = 20
 
@@ -22,7 +22,7 @@ class AutomaticMove(SharedRecord):
 
     task: str
     """The id that its task gets on the source."""
-    vm: str
+    vm: VmId
     name: str
     source: str
     source_name: str

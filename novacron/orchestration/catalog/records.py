@@ -6,8 +6,9 @@ from typing import Any, Final
 
 from pydantic import Field, ValidationError
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import Collection, SharedRecord, VmCollection
 from novacron.cluster.state.store import MAX_VALUE_BYTES
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Image, Vm
 
@@ -109,10 +110,10 @@ class Takeover(SharedRecord):
     """The node that recovered the VM."""
 
 
-VMS: Final = Collection("vms", VmRecord)
+VMS: Final = VmCollection("vms", VmRecord)
 TAKEOVERS: Final = Collection("vm-takeovers", Takeover)
 
 
-def takeover_key(node: str, vm_id: str) -> str:
+def takeover_key(node: str, vm_id: VmId) -> str:
     """Return the cluster state key that records the takeover of a VM from a node."""
     return f"{node}/{vm_id}"

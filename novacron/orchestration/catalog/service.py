@@ -27,6 +27,7 @@ from novacron.orchestration.host.project_index import ProjectIndex
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.watches import watch_events
 from novacron.pacing.retry import RetryPolicy
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
@@ -86,11 +87,11 @@ class VmCatalog:
         )
         host.inventory.subscribe_volumes(self._on_volumes_changed)
 
-    def view(self) -> Mapping[str, VmRecord]:
+    def view(self) -> Mapping[VmId, VmRecord]:
         """Return the catalog records of all VMs by id: a live view that may be stale."""
         return self.cluster.view(VMS)
 
-    def records_in(self, projects: Collection[str]) -> dict[str, VmRecord]:
+    def records_in(self, projects: Collection[str]) -> dict[VmId, VmRecord]:
         """Return the records of the VMs of *projects*. Only the first call looks at all others."""
         if self.cluster.renew_subscription(VMS, self._index):
             self._by_project = ProjectIndex()
@@ -99,7 +100,7 @@ class VmCatalog:
         records = self.view()
         return {id: records[id] for id in self._by_project.ids_in(projects)}
 
-    def _index(self, id: str) -> None:
+    def _index(self, id: VmId) -> None:
         record = self.view().get(id)
         self._by_project.update(id, record.name if record else None)
 
@@ -150,7 +151,7 @@ class VmCatalog:
             pool_stamps={pool.name: self._pools.stamp(pool) for pool in shared},
         )
 
-    def mark_missing(self, id: str) -> None:
+    def mark_missing(self, id: VmId) -> None:
         """List a VM that has left as stranded, without the pool that would tell where it is."""
 
         def mark(old: VmRecord | None) -> VmRecord | None:
@@ -164,13 +165,13 @@ class VmCatalog:
         own = {id for id, record in self.view().items() if record.node == self._own.id}
         return {*own, *self._inventory.vms, *self._latest, *self.pool_records.written_ids()}
 
-    def _id_if_own_vm(self, id: str) -> list[str]:
+    def _id_if_own_vm(self, id: VmId) -> list[str]:
         """Return *id* if that VM is local, or the catalog lists it here."""
         record = self.view().get(id)
         is_listed_here = record is not None and record.node == self._own.id
         return [id] if is_listed_here or id in self._inventory.vms else []
 
-    async def _update_vm_record(self, id: str) -> None:
+    async def _update_vm_record(self, id: VmId) -> None:
         vm = self._inventory.vms.get(id)
         if vm is not None:
             if not _is_publishable(vm):
@@ -183,7 +184,7 @@ class VmCatalog:
         self.pool_controller.enqueue(id)
 
     def _publish_record_change(
-        self, id: str, change: Callable[[VmRecord | None], VmRecord | None]
+        self, id: VmId, change: Callable[[VmRecord | None], VmRecord | None]
     ) -> None:
         """Publish a change to a VM's record in the cluster state, unless it changes nothing."""
         known = self.view().get(id)
@@ -202,7 +203,7 @@ class VmCatalog:
         new = latest.for_shared_state()
         return old if new.equals_ignoring_time(old) else new
 
-    async def _update_pool_record(self, id: str) -> float | None:
+    async def _update_pool_record(self, id: VmId) -> float | None:
         """Reconcile a VM's pool record with the inventory; return a delay while a task has the VM."""
         if id in self._inventory.vms:
             await self.save_in_pool(id)
@@ -217,7 +218,7 @@ class VmCatalog:
             await self._release(id)
         return None
 
-    async def _on_volumes_changed(self, id: str) -> None:
+    async def _on_volumes_changed(self, id: VmId) -> None:
         """Update the pool's record, so that it names a new volume before the guest writes to it."""
         with trio.move_on_after(POOL_WRITE_SECONDS, shield=True):
             try:
@@ -226,7 +227,7 @@ class VmCatalog:
                 # The controller tries again, and reports a failure that lasts.
                 self.pool_controller.enqueue(id)
 
-    async def save_in_pool(self, id: str) -> None:
+    async def save_in_pool(self, id: VmId) -> None:
         """Update the VM's record in its shared pool, if it has one. Raises VmError."""
         vm = self._inventory.vms.get(id)
         if vm is None or not _is_publishable(vm) or not self.pool_records.is_pool_shared(vm.pool):
@@ -244,7 +245,7 @@ class VmCatalog:
                 await self.pool_records.write(id, vm.pool, record)
                 self._in_pool[id] = record
 
-    async def refresh_from_pool(self, id: str) -> None:
+    async def refresh_from_pool(self, id: VmId) -> None:
         """Adopt the pool's record of a VM if it is newer, as after a restored data directory."""
         vm = self._inventory.vms.get(id)
         if vm is not None and id not in self._in_pool:
@@ -277,7 +278,7 @@ class VmCatalog:
             log.warning("VM restored from a newer record in its pool", extra={"vm": vm.name})
         return True
 
-    async def _release(self, id: str) -> None:
+    async def _release(self, id: VmId) -> None:
         """Update the records of a departed VM; delete them only if its disks were deleted."""
         if any(record.id == id for record in self._inventory.unreadable):
             return

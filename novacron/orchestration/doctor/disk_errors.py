@@ -6,12 +6,13 @@ from typing import Final
 
 from novacron.orchestration.doctor.findings import Finding, failed, ok, warning
 from novacron.orchestration.host import Host
+from novacron.units import VmId
 
 MAX_NAMED_VMS: Final = 5
 
 
 async def check_disk_errors(host: Host) -> Finding:
-    def describe(ids: list[str]) -> str:
+    def describe(ids: list[VmId]) -> str:
         guests = sorted((by_id[id] for id in ids), key=lambda guest: guest.name)
         named = [
             f"{guest.name}: {guest.disk_errors.describe(pools(guest.id), is_running=True)}"
@@ -20,7 +21,7 @@ async def check_disk_errors(host: Host) -> Finding:
         more = f" ({len(ids) - MAX_NAMED_VMS} more VMs too)" if len(ids) > MAX_NAMED_VMS else ""
         return ". ".join(named) + more
 
-    def pools(id: str) -> dict[str, str]:
+    def pools(id: VmId) -> dict[str, str]:
         vm = host.inventory.vms.get(id)
         return {disk.name: disk.pool for disk in vm.disks} if vm else {}
 

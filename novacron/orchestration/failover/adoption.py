@@ -25,6 +25,7 @@ from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Vm, next_generation
 
@@ -51,7 +52,7 @@ class AdoptTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     pool: str
 
     @classmethod

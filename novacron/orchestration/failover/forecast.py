@@ -32,6 +32,7 @@ from novacron.placement.hosts import Need
 from novacron.placement.processors import features
 from novacron.placement.rules import find_shortage
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.store import image_file
 
@@ -165,7 +166,7 @@ class FailoverForecast:
 
     async def place_vms(
         self, vms: Sequence[responses.VmSummary], survivors: Sequence[Survivor]
-    ) -> dict[str, FailoverOutcome]:
+    ) -> dict[VmId, FailoverOutcome]:
         """Return the node on which each of the listed VMs would restart, by VM id."""
         if not vms:
             return {}

@@ -41,6 +41,7 @@ from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Taken, Vm, WriteFence, next_generation
 from novacron.vm.storage.writers import FormerHosts, stay_of
@@ -72,7 +73,7 @@ class RecoverTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     node_is_off: bool = False
     start: bool = True
 
@@ -92,7 +93,7 @@ class ForgetTask(TaskArguments):
         reads=None,
         holds=None,
     )
-    id: str
+    id: VmId
 
 
 class _RecoveryPlan(Record):
@@ -150,7 +151,7 @@ class VmRecovery:
         host.tasks.register(RecoverTask, self._run_recover_task)
         host.tasks.register(ForgetTask, self._delete_vm_from_catalog)
 
-    async def submit(self, id: str, request: RecoverVm, caller: str) -> Task:
+    async def submit(self, id: VmId, request: RecoverVm, caller: str) -> Task:
         """Validate a recovery request and queue its task. A refusal changes nothing."""
         vm = self._inventory.vms.get(id)
         if vm is not None and not await self._ownership.new_owner_name(id):
@@ -263,7 +264,7 @@ class VmRecovery:
             remedy="if its node is up, use `novacron vm migrate`; otherwise wait until the lease expires, 12 seconds after a failure or up to ten minutes after a clean stop",
         )
 
-    async def _check_nodes_down(self, id: str, record: VmRecord, *, confirmed: bool) -> list[str]:
+    async def _check_nodes_down(self, id: VmId, record: VmRecord, *, confirmed: bool) -> list[str]:
         """Return the ids of the VM's former nodes. Raises VmConflictError if one may be up."""
         others = await self._neighbours.query_all()
         up = {one.node.id: one for one in others if one.state != "silent"}
@@ -382,7 +383,7 @@ class VmRecovery:
                 remedy=f"{exc.remedy}; {again}" if exc.remedy else again,
             ) from exc
 
-    def _check_not_overtaken(self, claimed: VmRecord, id: str) -> None:
+    def _check_not_overtaken(self, claimed: VmRecord, id: VmId) -> None:
         """A node that has stalled since its claim must not lock the VM's next node out."""
         if (now := self._catalog.view().get(id)) and now.generation > claimed.generation:
             raise _concurrent_takeover_error(claimed.name)
@@ -497,13 +498,13 @@ class VmRecovery:
     def _needs_recovery(self, record: VmRecord) -> bool:
         return record.fails_over and not record.obstacle and self._catalog.is_removed(record.node)
 
-    def _on_record_change(self, id: str) -> list[str]:
+    def _on_record_change(self, id: VmId) -> list[str]:
         record = self._catalog.view().get(id)
         return self._start_over(id) if record and self._needs_recovery(record) else []
 
-    async def _recover_vms_by_rank(self, ids: Sequence[str]) -> None:
+    async def _recover_vms_by_rank(self, ids: Sequence[VmId]) -> None:
         """Recover removed nodes' VMs, each after a delay set by this node's placement rank."""
-        ranks: dict[str, int | str] = {}
+        ranks: dict[VmId, int | str] = {}
         described = {}
         for id in ids:
             try:

@@ -26,6 +26,7 @@ from novacron.orchestration.vms.views import details, summary
 from novacron.parsing.project_names import short_name
 from novacron.record import Record
 from novacron.tasks.references import as_name, find, is_name, may_be_prefix
+from novacron.units import VmId
 from novacron.vm.errors import VmError, VmInvalidError, VmNotFoundError, VmUnresponsiveError
 
 if TYPE_CHECKING:
@@ -54,8 +55,8 @@ class _Outlook(Record):
     at: float
     expires: float
     """On Trio's clock."""
-    waits: Mapping[str, _Wait]
-    outcomes: Mapping[str, FailoverOutcome]
+    waits: Mapping[VmId, _Wait]
+    outcomes: Mapping[VmId, FailoverOutcome]
 
 
 class StrandedVms:
@@ -84,7 +85,7 @@ class StrandedVms:
         projects: Collection[str] | None = None,
         *,
         by_session: bool = False,
-    ) -> dict[str, VmRecord]:
+    ) -> dict[VmId, VmRecord]:
         """Return the catalog records of VMs whose node is unreachable or has lost them."""
         # A node that is merely slow still has a session.
         up = (
@@ -109,7 +110,7 @@ class StrandedVms:
                 found.pop(vm["id"], None)
         return found
 
-    async def find(self, reference: str, node: str = "", *, live_first: bool = True) -> str | None:
+    async def find(self, reference: str, node: str = "", *, live_first: bool = True) -> VmId | None:
         """Return the id of the stranded VM that *reference* names, optionally only on *node*.
 
         With *live_first*, return None if it also matches a VM on a reachable or connected node.
@@ -117,7 +118,7 @@ class StrandedVms:
         Raises VmInvalidError if the reference is ambiguous.
         """
 
-        def records_matching_reference(records: Mapping[str, VmRecord]) -> dict[str, VmRecord]:
+        def records_matching_reference(records: Mapping[VmId, VmRecord]) -> dict[VmId, VmRecord]:
             return {
                 id: record
                 for id, record in records.items()
@@ -128,7 +129,7 @@ class StrandedVms:
 
         seen = self._peers.round_trips()
         # Every forwarded call asks, so the id of a connected node's VM must cost no search.
-        listed = self._catalog.view().get(short_name(reference))
+        listed = self._catalog.view().get(VmId(short_name(reference)))
         if live_first and listed is not None and listed.node in seen and not listed.missing:
             return None
         in_touch = [one for one in self._neighbours.cached() if one.node.id in seen]
@@ -182,7 +183,7 @@ class StrandedVms:
         vms = away_vms(self._catalog.cluster).values()
         return next((vm.site for vm in vms if is_name(reference, vm.name)), "")
 
-    def _vm_names(self) -> dict[str, str]:
+    def _vm_names(self) -> dict[VmId, str]:
         """Return the names of the cluster's VMs by id."""
         names = {id: record.name for id, record in self._catalog.view().items()}
         for one in self._neighbours.cached():
@@ -196,7 +197,7 @@ class StrandedVms:
         nodes = (self._neighbours.own, *self._peers.all_nodes())
         return id.startswith(reference) and all(one.name.lower() != reference for one in nodes)
 
-    async def resolve_id(self, reference: str) -> str:
+    async def resolve_id(self, reference: str) -> VmId:
         """Resolve a reference to a VM's id, preferring a stranded VM. Raises VmError."""
         if "@" in reference:
             name, _, node = reference.rpartition("@")
@@ -215,7 +216,7 @@ class StrandedVms:
         ids = {id: id for id in names}
         return find(reference, ids, names.__getitem__, "VM", "novacron vm list")
 
-    def unavailable_error(self, id: str) -> VmError:
+    def unavailable_error(self, id: VmId) -> VmError:
         """Return the error for an operation that needs a stranded VM's node."""
         record = self._catalog.view()[id]
         return VmUnresponsiveError(
@@ -256,7 +257,7 @@ class StrandedVms:
 
     async def fates(
         self, neighbours: Sequence[Neighbour], projects: Collection[str] | None = None
-    ) -> dict[str, AffectedVm]:
+    ) -> dict[VmId, AffectedVm]:
         """Return what becomes of the VMs that :meth:`list` shows, by id."""
         records = self._stranded_records(neighbours, projects)
         outlook = await self._recent_outlook(records, neighbours, projects)
@@ -287,7 +288,7 @@ class StrandedVms:
 
     async def _recent_outlook(
         self,
-        records: Mapping[str, VmRecord],
+        records: Mapping[VmId, VmRecord],
         neighbours: Sequence[Neighbour],
         projects: Collection[str] | None,
     ) -> _Outlook:
@@ -296,8 +297,8 @@ class StrandedVms:
         self._outlooks = {ids: one for ids, one in self._outlooks.items() if now < one.expires}
         if key in self._outlooks:
             return self._outlooks[key]
-        waits: Mapping[str, _Wait] = {}
-        outcomes: Mapping[str, FailoverOutcome] = {}
+        waits: Mapping[VmId, _Wait] = {}
+        outcomes: Mapping[VmId, FailoverOutcome] = {}
         with trio.move_on_after(FORECAST_SECONDS) as deadline:
             waits, outcomes = await self._foresee(records, neighbours, projects)
         expires = trio.current_time() + FORECAST_REUSE_SECONDS
@@ -308,10 +309,10 @@ class StrandedVms:
 
     async def _foresee(
         self,
-        records: Mapping[str, VmRecord],
+        records: Mapping[VmId, VmRecord],
         neighbours: Sequence[Neighbour],
         projects: Collection[str] | None,
-    ) -> tuple[Mapping[str, _Wait], Mapping[str, FailoverOutcome]]:
+    ) -> tuple[Mapping[VmId, _Wait], Mapping[VmId, FailoverOutcome]]:
         """Return what each fail-over VM waits for, and where those that are free would go."""
         protected = {id: record for id, record in records.items() if record.fails_over}
         owners = await self._read_owners() if protected else None
@@ -333,7 +334,7 @@ class StrandedVms:
         survivors = await self._forecast.query_survivors(hosts, lost)
         return waits, await self._forecast.place_vms(free, survivors)
 
-    async def view(self, id: str) -> responses.Vm | None:
+    async def view(self, id: VmId) -> responses.Vm | None:
         """Return a stranded VM's details as ``vm show`` does, or None if it is not stranded."""
         record = self._catalog.view().get(id)
         if record is None or id in self._inventory.vms:

@@ -36,6 +36,7 @@ from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
 from novacron.pacing import stalls
 from novacron.placement.hosts import disk
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.devices.state_files import working_copies
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.pool_access import fence_other_nodes
@@ -252,7 +253,7 @@ class Takeovers:
         self._inventory.cache_image(image)
         return image, [self._inventory.image_to_record(image)]
 
-    def recorded_specs(self, ids: Collection[str]) -> Mapping[str, bytes]:
+    def recorded_specs(self, ids: Collection[VmId]) -> Mapping[VmId, bytes]:
         """Return the catalog's specs, so that not every node reads every spec from the voters.
 
         It omits the VMs with a replica here: if an outdated record named another holder, or said
@@ -266,8 +267,8 @@ class Takeovers:
         return found
 
     async def rank_vms(
-        self, described: Mapping[str, bytes], lost: Collection[str], owners: Mapping[str, Owner]
-    ) -> Mapping[str, int | str]:
+        self, described: Mapping[VmId, bytes], lost: Collection[str], owners: Mapping[VmId, Owner]
+    ) -> Mapping[VmId, int | str]:
         """Return this node's placement rank for each VM of a lost node, or why it has none.
 
         All nodes place the VMs in the same order, and so agree as far as their reports do. A rank
@@ -284,7 +285,7 @@ class Takeovers:
         arriving = {vm.id: (vm, own.id) for vm in self._awaiting_start()}
         arriving |= self._arriving_elsewhere(neighbours, owners)
         specs, unreadable = _decode_specs(described)
-        found: dict[str, int | str] = {**unreadable}
+        found: dict[VmId, int | str] = {**unreadable}
         placed = [*(one.machine for one in specs.values()), *(vm for vm, _ in arriving.values())]
         fleet = await self._build_fleet_for(placed, own, neighbours)
         since = time.monotonic() - RANKED_LAST_SECONDS
@@ -342,8 +343,8 @@ class Takeovers:
         ]
 
     def _arriving_elsewhere(
-        self, neighbours: Sequence[Neighbour], owners: Mapping[str, Owner]
-    ) -> dict[str, tuple[Vm, str]]:
+        self, neighbours: Sequence[Neighbour], owners: Mapping[VmId, Owner]
+    ) -> dict[VmId, tuple[Vm, str]]:
         """Return the VMs that should run but are not in their owner's report yet, with that node."""
         reported = {one.node.id: one.vms for one in neighbours if one.state == "answers"}
         found, records = {}, self._catalog.view()
@@ -357,7 +358,7 @@ class Takeovers:
                     found[id] = record.vm(), owner.node
         return found
 
-    async def check_vms(self, described: Mapping[str, bytes]) -> Mapping[str, str]:
+    async def check_vms(self, described: Mapping[VmId, bytes]) -> Mapping[VmId, str]:
         """Return why this node cannot run some of these VMs; it can run the others together.
 
         Pools are checked for the first VM that uses them. Each registration checks them again.
@@ -411,7 +412,7 @@ class Takeovers:
             raise
         return ""
 
-    async def _refuse_surrendered(self, specs: Mapping[str, Description]) -> dict[str, str]:
+    async def _refuse_surrendered(self, specs: Mapping[VmId, Description]) -> dict[VmId, str]:
         """Return why this node leaves some surrendered VMs to others. Each fault is checked once."""
         refusals, verdicts = {}, dict[object, str]()
         for id, described in specs.items():
@@ -493,7 +494,9 @@ def _storage_of(described: Description) -> _Storage:
     )
 
 
-def _decode_specs(described: Mapping[str, bytes]) -> tuple[dict[str, Description], dict[str, str]]:
+def _decode_specs(
+    described: Mapping[VmId, bytes],
+) -> tuple[dict[VmId, Description], dict[VmId, str]]:
     """Return the specs that this release can read, and why it cannot read the others."""
     specs, unreadable = {}, {}
     for id, body in described.items():

@@ -19,6 +19,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
 from novacron.orchestration.fence.contract import LocalVms
 from novacron.orchestration.fence.lost_vms import Choice, LostVms
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 
 log = logging.getLogger("novacron.failover")
@@ -40,7 +41,7 @@ class Engine(Protocol):
 
     def is_leaving(self) -> bool: ...
 
-    def start_soon(self, id: str) -> None: ...
+    def start_soon(self, id: VmId) -> None: ...
 
     async def apply_change(self, change: Callable[[], Awaitable[Result]]) -> Result: ...
 
@@ -53,8 +54,8 @@ class Arrivals:
         engine: Engine,
         hosted: LocalVms,
         lost_vms: LostVms,
-        owned: dict[str, Revision],
-        published: dict[str, bytes],
+        owned: dict[VmId, Revision],
+        published: dict[VmId, bytes],
         lock: trio.Lock,
     ) -> None:
         self._engine = engine
@@ -63,14 +64,14 @@ class Arrivals:
         self._owned = owned
         self._published = published
         self._lock = lock
-        self._chosen: Collection[str] = ()
+        self._chosen: Collection[VmId] = ()
         """Ids of the VMs that :meth:`take` is working on."""
-        self._taken: set[str] = set()
+        self._taken: set[VmId] = set()
         """Ids of the VMs that this run has taken over. Any other may have its latest disks here."""
         self._adopting: str | None = None
-        self._in_doubt: set[str] = set()
+        self._in_doubt: set[VmId] = set()
         """Ids of the VMs that this node may own without knowing, as after an unanswered commit."""
-        self._spent: dict[str, Revision] = {}
+        self._spent: dict[VmId, Revision] = {}
         """Tokens of unconfirmed hand-backs. Their commit may still apply, so no VM starts on one."""
 
     @property
@@ -78,11 +79,11 @@ class Arrivals:
         """Whether a registration holds the owner lock, which may hang with its pool."""
         return self._adopting is not None
 
-    async def take(self, chosen: Mapping[str, Choice]) -> None:
+    async def take(self, chosen: Mapping[VmId, Choice]) -> None:
         """Become the owner of all *chosen* VMs before the next node's turn, then register them."""
         self._chosen, items = chosen, list(chosen.items())
         self._taken &= self._owned.keys() | self._in_doubt
-        tokens: dict[str, Revision] = {}
+        tokens: dict[VmId, Revision] = {}
         try:
             for start in range(0, len(items), TAKEOVERS_PER_COMMIT):
                 with contained("take VMs over"):
@@ -98,7 +99,7 @@ class Arrivals:
         finally:
             self._chosen = ()
 
-    async def _become_owner(self, batch: Mapping[str, Choice]) -> dict[str, Revision]:
+    async def _become_owner(self, batch: Mapping[VmId, Choice]) -> dict[VmId, Revision]:
         while batch:
             async with self._lock:
                 here = self._hosted.vm_ids()
@@ -139,7 +140,7 @@ class Arrivals:
                 self._spent.pop(id, None)
             self._in_doubt.discard(id)
 
-    async def readopt(self, id: str) -> None:
+    async def readopt(self, id: VmId) -> None:
         """Register a VM that this node owns but has no record of, e.g. after a crash."""
         if id in self._chosen or (token := self._owned.get(id)) is None:
             return
@@ -148,7 +149,7 @@ class Arrivals:
             if described is not None and self._owned.get(id) == token:
                 await self._adopt(id, described, UNOWNED)
 
-    def _may_adopt(self, id: str) -> bool:
+    def _may_adopt(self, id: VmId) -> bool:
         """Without a lease, the VM is left to :meth:`readopt`: another node may have it by now."""
         return self._engine.has_lease() and id in self._owned and id not in self._hosted.vm_ids()
 
@@ -160,7 +161,7 @@ class Arrivals:
                 remedy="check the voters with `novacron cluster status`",
             )
 
-    async def _adopt(self, id: str, described: bytes, lost: str) -> None:
+    async def _adopt(self, id: VmId, described: bytes, lost: str) -> None:
         """Register and start an owned VM. The caller holds the lock."""
         if lost == UNOWNED and self._may_adopt(id):
             # The VM came via another node, but the lost node may still hold its disk locks.
@@ -190,7 +191,7 @@ class Arrivals:
         finally:
             self._adopting = None
 
-    async def give_up(self, id: str, why: NovaCronError) -> None:
+    async def give_up(self, id: VmId, why: NovaCronError) -> None:
         """Release a VM that cannot run here, for the next node. The caller holds the lock."""
         self._lost_vms.note_failure(id, str(why))
         token = self._owned.pop(id, None)
@@ -205,19 +206,19 @@ class Arrivals:
             log.warning("cannot release a VM that failed to start here to other nodes: %s", exc)
 
     @contextlib.contextmanager
-    def spending(self, id: str, token: Revision) -> Iterator[None]:
+    def spending(self, id: VmId, token: Revision) -> Iterator[None]:
         """Give the VM up in the block. If that raises, its commit may apply later: *token* is spent."""
         self._spent[id] = token
         yield
         self._spent.pop(id, None)
 
-    def _is_spent(self, id: str) -> bool:
+    def _is_spent(self, id: VmId) -> bool:
         return self._spent.get(id) == self._owned[id]
 
-    def _waiting(self) -> list[str]:
+    def _waiting(self) -> list[VmId]:
         return [id for id in self._unregistered() if id in self._taken]
 
-    def _unregistered(self) -> list[str]:
+    def _unregistered(self) -> list[VmId]:
         """Return the owned VMs of which this host has nothing: a guest can outlive its record."""
         hosted = self._hosted
         return [
@@ -226,7 +227,7 @@ class Arrivals:
             if id != self._adopting and not hosted.is_running(id) and not hosted.is_busy(id)
         ]
 
-    async def _hand_back(self, ids: list[str]) -> None:
+    async def _hand_back(self, ids: list[VmId]) -> None:
         # Whatever becomes of the commits, only a new read makes these VMs this node's again.
         tokens = [(id, self._owned.pop(id)) for id in ids]
         self._in_doubt.update(ids)

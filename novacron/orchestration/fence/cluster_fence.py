@@ -17,6 +17,7 @@ from novacron.orchestration.host.hooks import FenceVerdict
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.record_size import why_too_large
 from novacron.orchestration.vms.replica_status import ReplicationStatus
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
@@ -59,11 +60,11 @@ class ClusterFence:
         self._inventory = inventory
         self._pools = pools
         self._replication = replication
-        self.marked: set[str] = set()
+        self.marked: set[VmId] = set()
         """Ids of the VMs that other nodes may take over."""
         self.engine: Failover | None = None
         self._connected = trio.Event()
-        self.too_large: dict[str, str] = {}
+        self.too_large: dict[VmId, str] = {}
         """Why a protected VM's record does not fit the cluster state, by id."""
         for vm in inventory.vms.values():
             self._note_record_size(None, vm)
@@ -86,14 +87,14 @@ class ClusterFence:
     async def open(self) -> None:
         """Load the fail-over marks. Raises DatabaseError."""
         # Read only the keys: a VM with a corrupt mark may still be running on another node.
-        self.marked = await self._records.ids(MARK_KIND)
+        self.marked = {*map(VmId, await self._records.ids(MARK_KIND))}
 
     def connect(self, engine: Failover) -> None:
         """Attach the fail-over engine once the node has reached the cluster state."""
         self.engine = engine
         self._connected.set()
 
-    async def mark_for_failover(self, id: str) -> None:
+    async def mark_for_failover(self, id: VmId) -> None:
         await self._records.apply(failover_mark_record(id))
         self.marked.add(id)
 
@@ -101,7 +102,7 @@ class ClusterFence:
         await self._records.apply(Remove(MARK_KIND, id))
         self.marked.discard(id)
 
-    def deadline(self, id: str, name: str) -> float | None:
+    def deadline(self, id: VmId, name: str) -> float | None:
         """Return when the VM's lease expires, or None; raise if another node may be running it."""
         if self.engine is not None:
             return self.engine.deadline(id, name)
@@ -113,7 +114,7 @@ class ClusterFence:
             )
         return None
 
-    async def wait_settled(self, id: str) -> None:
+    async def wait_settled(self, id: VmId) -> None:
         """Wait until it is known whether this node owns the VM."""
         if id in self.marked:
             await self._connected.wait()

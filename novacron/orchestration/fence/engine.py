@@ -39,6 +39,7 @@ from novacron.orchestration.fence.prolonging import LeaseProlonger
 from novacron.orchestration.fence.publisher import Publisher
 from novacron.orchestration.fence.reclaim import VmReclaimer
 from novacron.orchestration.fence.surrenders import Surrenders
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 
 log = logging.getLogger("novacron.failover")
@@ -80,10 +81,10 @@ class Failover:
         self.detector = FailureDetector(store, node, now, removed)
         self._owners = ResourceOwners(store, node, OWNER_PREFIX)
         self._reclaim = VmReclaimer(store, node, hosted, OWNER_PREFIX, now, hosted.has_left)
-        self._owned: dict[str, Revision] = {}
+        self._owned: dict[VmId, Revision] = {}
         """Fencing tokens of the VMs that this node may run while it holds its lease."""
         self._known = KnownOwners(store, node, OWNER_PREFIX)
-        self._published: dict[str, bytes] = {}
+        self._published: dict[VmId, bytes] = {}
         self._unconfirmed = True
         """Whether other nodes may have taken over VMs of this node."""
         self._prolonger = LeaseProlonger(self._prolong_lease, RETRY_SECONDS)
@@ -130,7 +131,7 @@ class Failover:
         now = self._now()
         return now + self._heart.lease.short_seconds_left(now)
 
-    def deadline(self, id: str, name: str) -> float | None:
+    def deadline(self, id: VmId, name: str) -> float | None:
         """Return when the VM's lease expires (CLOCK_BOOTTIME seconds), or None if it needs none.
 
         Raises VmUnavailableError if another node may be running the VM.
@@ -147,13 +148,13 @@ class Failover:
             )
         return self._lease_expiry()
 
-    def why_unprotected(self, id: str) -> str:
+    def why_unprotected(self, id: VmId) -> str:
         """Return why the VM cannot fail over now, or an empty string if it can."""
         if id not in self._owned:
             return "a task is running on the VM; if none is, restart the VM to enable fail-over"
         return "" if self.has_lease() else "this node cannot reach a quorum"
 
-    async def wait_settled(self, id: str) -> None:
+    async def wait_settled(self, id: VmId) -> None:
         """Wait until this node has confirmed or given up its ownership of the VM."""
         while id in self._hosted.marked_ids() and not (self.has_lease() and id in self._owned):
             await self._settled.wait()
@@ -230,12 +231,12 @@ class Failover:
         left = self._watchdog_expiry - self._now()
         return self._heart.lease.is_long and left >= SHUTDOWN_LEASE_SECONDS - EXTENSION_SECONDS
 
-    async def _disarm_watchdog(self, id: str) -> None:
+    async def _disarm_watchdog(self, id: VmId) -> None:
         """Disarm the watchdog of a VM that is no longer owned, after any update in flight."""
         async with self._watchdog_lock:
             await self._hosted.set_watchdog([id], None)
 
-    async def freeze(self, id: str) -> None:
+    async def freeze(self, id: VmId) -> None:
         """Have the watchdog stop a VM that is no longer owned, after any update in flight."""
         async with self._watchdog_lock:
             await self._hosted.set_watchdog([id], self._now())
@@ -265,7 +266,7 @@ class Failover:
         failures: list[NovaCronError] = []
 
         async def drop(key: str) -> None:
-            id = key.rpartition("/")[2]
+            id = VmId(key.rpartition("/")[2])
             try:
                 if id in self._hosted.marked_ids() and id not in self._owned:
                     await self._hosted.drop(id)
@@ -282,7 +283,7 @@ class Failover:
     async def _read_vm_owners(self) -> None:
         await self._known.read_all(self._prolonger.note_progress)
         self._owned.clear()
-        self._owned.update({id: one.token for id, one in self._known.own.items()})
+        self._owned.update({VmId(id): one.token for id, one in self._known.own.items()})
         self._owners_read_at = self._now()
 
     def _report_if_frozen(self) -> None:
@@ -370,7 +371,7 @@ class Failover:
         is_changing = self._owner_lock.locked() and not self._arrivals.is_adopting
         return is_changing or (self._unconfirmed and bool(self._hosted.marked_ids()))
 
-    async def claim_vm(self, id: str, described: bytes) -> None:
+    async def claim_vm(self, id: VmId, described: bytes) -> None:
         """Become the recorded owner of a local VM and publish its spec, if that is safe now."""
         if await self._hosted.has_left(id):
             return
@@ -401,7 +402,7 @@ class Failover:
                 self._owned[id], self._published[id] = token, described
                 self._notify_settled()
 
-    async def release_vm(self, id: str, name: str) -> None:
+    async def release_vm(self, id: VmId, name: str) -> None:
         """Withdraw the VM from fail-over, so that no other node takes it over. Idempotent.
 
         Raises VmUnavailableError or StateError if a node may already have taken it over.
@@ -486,7 +487,7 @@ class Failover:
 
     async def _reread_owned_vms(self) -> None:
         """Read the owners that differ from the watch's. The watch lags, so only this read counts."""
-        followed = {(id, one.token) for id, one in self._known.own.items()}
+        followed = {(VmId(id), one.token) for id, one in self._known.own.items()}
         for id in {id for id, _ in followed ^ self._owned.items()}:
             async with self._owner_lock:
                 owner = await self._known.read(id)
@@ -495,12 +496,12 @@ class Failover:
                 else:
                     self._owned.pop(id, None)
 
-    def start_soon(self, id: str) -> None:
+    def start_soon(self, id: VmId) -> None:
         """Start a VM that was taken over and registered, in the background."""
         assert self._nursery is not None
         self._nursery.start_soon(self._start_adopted, id)
 
-    async def _start_adopted(self, id: str) -> None:
+    async def _start_adopted(self, id: VmId) -> None:
         """Start a VM that was taken over, or leave it to other nodes if the start fails."""
         was_marked = id in self._hosted.marked_ids()
         try:

@@ -13,6 +13,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers
 from novacron.pacing.timeouts import hang_timeout
+from novacron.units import VmId
 from novacron.vm.storage.drivers import driver_for
 
 ASK_INTERVAL_SECONDS: Final = 1.0
@@ -20,7 +21,7 @@ RESPONSE_SECONDS: Final = hang_timeout(5.0)
 
 
 class WritesRequest(PeerMessage):
-    id: str
+    id: VmId
     pools: tuple[str, ...]
 
 

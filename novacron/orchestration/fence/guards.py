@@ -19,6 +19,7 @@ from novacron.orchestration.host.write_fences import (
 )
 from novacron.orchestration.watches import watch_events, whole
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.qemu.guards import Guard
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm, WriteFence
@@ -68,7 +69,7 @@ class VmGuards:
             expected=(NovaCronError,),
         )
 
-    async def _wait_for_killed_writer(self, id: str) -> None:
+    async def _wait_for_killed_writer(self, id: VmId) -> None:
         if (vm := self._inventory.vms.get(id)) is None or self._tasks.busy(id):
             return
         names = [pool.name for pool in shared_directories(self._pools, vm)]

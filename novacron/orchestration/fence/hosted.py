@@ -32,6 +32,7 @@ from novacron.orchestration.host.hooks import Takeover
 from novacron.orchestration.vms.replica_status import Replicated
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.kinds import holding_of
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu.processes import is_frozen
 from novacron.vm.spec import Image, Vm, WriteFence
@@ -166,7 +167,7 @@ class HostedVms:
         self._late_writes = late_writes
         self.promoting: set[str] = set()
         """Ids of the VMs whose replica is becoming their disks."""
-        self.awaiting_start: set[str] = set()
+        self.awaiting_start: set[VmId] = set()
         """Ids of the VMs that were taken over, until their start has ended."""
         self._node_states: dict[str, str] = {}
         """Last reported state of each node whose heartbeats are missing."""
@@ -178,28 +179,28 @@ class HostedVms:
         self._starting: dict[str, trio.Event] = {}
         self._starts = trio.CapacityLimiter(context.settings.parallel_starts)
 
-    def vm_ids(self) -> Collection[str]:
+    def vm_ids(self) -> Collection[VmId]:
         return self._inventory.vms.keys()
 
-    def marked_ids(self) -> Collection[str]:
+    def marked_ids(self) -> Collection[VmId]:
         """Return the ids of the VMs that are open to takeover by other nodes."""
         return self._fence.marked
 
-    def is_running(self, id: str) -> bool:
+    def is_running(self, id: VmId) -> bool:
         return self._power.state(id).has_qemu
 
-    def is_busy(self, id: str) -> bool:
+    def is_busy(self, id: VmId) -> bool:
         """Return whether a task or a replica promotion is changing what a takeover needs."""
         if yields_to_failover(self._tasks.busy(id)) and id not in self.promoting:
             vm = self._inventory.vms.get(id)
             return not all(keeps_failover(one.kind, vm) for one in self._tasks.active(id))
         return self._is_being_changed(id)
 
-    def _is_being_changed(self, id: str) -> bool:
+    def _is_being_changed(self, id: VmId) -> bool:
         kind = self._tasks.busy(id)
         return (bool(kind) and holding_of(kind).failover != "stays") or id in self.promoting
 
-    def encode_spec(self, id: str, surrender: Surrender | None = None) -> bytes | None:
+    def encode_spec(self, id: VmId, surrender: Surrender | None = None) -> bytes | None:
         vm = self._inventory.vms.get(id)
         if (
             vm is None
@@ -230,17 +231,17 @@ class HostedVms:
     def failover_obstacle(self, vm: Vm) -> str:
         return failover_blocker(vm, self._inventory.images, self._pools.all())
 
-    async def mark_for_failover(self, id: str) -> None:
+    async def mark_for_failover(self, id: VmId) -> None:
         await self._fence.mark_for_failover(id)
 
-    async def unmark_for_failover(self, id: str) -> None:
+    async def unmark_for_failover(self, id: VmId) -> None:
         await self._fence.unmark_for_failover(id)
 
-    async def set_watchdog(self, ids: Collection[str], until: float | None) -> Collection[str]:
+    async def set_watchdog(self, ids: Collection[VmId], until: float | None) -> Collection[VmId]:
         # The launcher also holds a crashed QEMU to its deadline, until its writes have ended.
         is_armed = bool(self._hypervisor.host_watchdog.seconds)
         running = [id for id in ids if is_armed or self.is_running(id)]
-        return await self._hypervisor.set_watchdog(running, until) if running else ()
+        return {*map(VmId, await self._hypervisor.set_watchdog(running, until))} if running else ()
 
     def report_lost_nodes(
         self, lost: Collection[str], doubtful: Collection[str], removed: Collection[str]
@@ -288,18 +289,18 @@ class HostedVms:
                 guest.set_frozen("")
                 log.info("VM resumed", extra={"vm": guest.name})
 
-    async def has_left(self, id: str) -> bool:
+    async def has_left(self, id: VmId) -> bool:
         return await self._ownership.has_left(id)
 
-    async def recorded_specs(self, ids: Collection[str]) -> Mapping[str, bytes]:
+    async def recorded_specs(self, ids: Collection[VmId]) -> Mapping[VmId, bytes]:
         try:
             return (await self._hooks.takeovers.use()).recorded_specs(ids)
         except VmUnavailableError:
             return {}
 
     async def rank_vms(
-        self, described: Mapping[str, bytes], lost: Collection[str], owners: Mapping[str, Owner]
-    ) -> Mapping[str, int | str]:
+        self, described: Mapping[VmId, bytes], lost: Collection[str], owners: Mapping[VmId, Owner]
+    ) -> Mapping[VmId, int | str]:
         try:
             takeovers = await self._hooks.takeovers.use()
         except VmUnavailableError as exc:
@@ -307,11 +308,11 @@ class HostedVms:
             return dict.fromkeys(described, exc.what)
         return await takeovers.rank_vms(described, lost, owners)
 
-    async def check_vms(self, described: Mapping[str, bytes]) -> Mapping[str, str]:
+    async def check_vms(self, described: Mapping[VmId, bytes]) -> Mapping[VmId, str]:
         return await self._loaded_takeovers().check_vms(described)
 
     async def adopt(
-        self, id: str, description: bytes, lost: str, confirm: Callable[[], None]
+        self, id: VmId, description: bytes, lost: str, confirm: Callable[[], None]
     ) -> None:
         # Without waiting: the engine holds a lock that the renewal of the lease may need.
         await self._loaded_takeovers().adopt(id, description, lost, confirm)
@@ -321,7 +322,7 @@ class HostedVms:
             raise self._hooks.takeovers.unavailable_error()
         return takeovers
 
-    async def start_if_desired(self, id: str) -> None:
+    async def start_if_desired(self, id: VmId) -> None:
         self.awaiting_start.add(id)
         try:
             # Before its turn, or the wait for one VM's fence would hold up all other starts.
@@ -334,7 +335,7 @@ class HostedVms:
         finally:
             self.awaiting_start.discard(id)
 
-    async def _start_in_turn(self, id: str) -> None:
+    async def _start_in_turn(self, id: VmId) -> None:
         while True:
             async with self._starts:
                 # A task relies on the state in which it found the VM, and may migrate or delete it.
@@ -347,12 +348,12 @@ class HostedVms:
                         started.set()
             await trio.sleep(BUSY_POLL_SECONDS)
 
-    async def wait_started(self, id: str) -> None:
+    async def wait_started(self, id: VmId) -> None:
         """Wait until a start after a takeover has set up the VM's disks, or failed."""
         if (started := self._starting.get(id)) is not None:
             await started.wait()
 
-    async def _start_unless_stopped(self, id: str) -> None:
+    async def _start_unless_stopped(self, id: VmId) -> None:
         vm = self._inventory.vms.get(id)
         if vm is None or vm.wanted != "running" or self.is_running(id):
             return
@@ -380,7 +381,7 @@ class HostedVms:
                 extra={"vm": vm.name},
             )
 
-    async def drop(self, id: str) -> None:
+    async def drop(self, id: VmId) -> None:
         """Kill and unregister a VM that another node now owns."""
         vm = self._inventory.vms.get(id)
         guest = self._power.state(id).guest

@@ -24,6 +24,7 @@ from novacron.orchestration.host.fence import (
 )
 from novacron.orchestration.host.write_fences import reset_wait_seconds
 from novacron.pacing import stalls
+from novacron.units import VmId
 from novacron.vm.devices.registry import state_files, writable_disks
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm, WriteFence
@@ -61,7 +62,7 @@ class LateWrites:
     def __init__(
         self,
         host: Host,
-        confirm_lease: Callable[[str, str], Awaitable[None]],
+        confirm_lease: Callable[[VmId, str], Awaitable[None]],
         former_hosts: FormerHostWrites,
     ) -> None:
         self._events = host.events
@@ -87,7 +88,7 @@ class LateWrites:
         elif before is not None:
             self._exposed_since.pop(before.id, None)
 
-    def _exposed_vm(self, id: str) -> Vm | None:
+    def _exposed_vm(self, id: VmId) -> Vm | None:
         vm = self._inventory.vms.get(id)
         return vm if vm and vm.has_late_writes else None
 
@@ -98,7 +99,7 @@ class LateWrites:
             return True
         return any(task.holding.leaves_vm_off for task in self._tasks.active(before.id))
 
-    async def shut_out_if_wanted(self, id: str) -> None:
+    async def shut_out_if_wanted(self, id: VmId) -> None:
         """Like :meth:`shut_out`, for a VM that is about to start unless an operator stops it."""
         while (vm := self._exposed_vm(id)) is not None and vm.wanted == "running":
             try:
@@ -106,7 +107,7 @@ class LateWrites:
             except ShutOutInterruptedError:
                 await trio.sleep(POLL_SECONDS)
 
-    async def shut_out(self, id: str) -> None:
+    async def shut_out(self, id: VmId) -> None:
         """Make the VM's volumes safe from its former host, if necessary. Raises VmError."""
         if (vm := self._exposed_vm(id)) is None:
             return
@@ -135,7 +136,7 @@ class LateWrites:
         if failure is not None:
             raise failure
 
-    async def _shut_out_once(self, id: str) -> None:
+    async def _shut_out_once(self, id: VmId) -> None:
         async with self._locks.setdefault(id, trio.Lock()):
             if (vm := self._exposed_vm(id)) is None:
                 return

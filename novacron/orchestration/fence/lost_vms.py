@@ -19,6 +19,7 @@ from novacron.orchestration.fence.contract import LocalVms
 from novacron.orchestration.fence.core import VmView, backoff_seconds, may_take_over, next_step
 from novacron.orchestration.fence.keys import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
 from novacron.record import Record
+from novacron.units import VmId
 
 log = logging.getLogger("novacron.failover")
 
@@ -63,7 +64,7 @@ class LostVms:
         self._free_since: dict[str, float] = {}
         self._spec_due: dict[str, float] = {}
         """When this node reads the published spec of each VM that has been free for long."""
-        self._specs: dict[str, Entry] = {}
+        self._specs: dict[VmId, Entry] = {}
         """The published specs that were read since each VM's vacancy began."""
         self._failed: dict[str, tuple[int, float]] = {}
         """Per VM: the number of failed starts here, and the time of the next attempt."""
@@ -72,7 +73,7 @@ class LostVms:
         self.refusals: dict[str, str] = {}
         """Why this node cannot run each VM that is available for takeover."""
 
-    def expect(self, ids: Collection[str]) -> None:
+    def expect(self, ids: Collection[VmId]) -> None:
         """Take these VMs as soon as they are free, whatever this node's rank."""
         self._expected_until |= dict.fromkeys(ids, self._now() + EXPECT_SECONDS)
 
@@ -113,14 +114,14 @@ class LostVms:
         self._spec_due = {id: at for id, at in self._spec_due.items() if id in free}
         self.refusals = {id: why for id, why in self.refusals.items() if id in free}
 
-    async def choose(self, lost: Collection[str]) -> dict[str, Choice]:
+    async def choose(self, lost: Collection[str]) -> dict[VmId, Choice]:
         """Return the free VMs whose turn has come, and that fit together.
 
         Every node ranks every VM, so that uses local copies where it can. Only a node whose turn
         has come reads the spec and checks it. Raises StateError.
         """
         now = self._now()
-        ids = [id for id in self._free if now >= self._failed.get(id, (0, now))[1]]
+        ids = [VmId(id) for id in self._free if now >= self._failed.get(id, (0, now))[1]]
         handed_back = self._handed_back_at
         ids = [id for id in ids if now - handed_back.get(id, -math.inf) >= OTHERS_TURN_SECONDS]
         if not ids:
@@ -130,7 +131,8 @@ class LostVms:
         recorded = await self._hosted.recorded_specs(set(recent) - self._specs.keys())
         published = await self._read_specs([id for id in ids if id not in recorded])
         described, due = dict(sorted({**recorded, **_values(published)}.items())), []
-        ranks = await self._hosted.rank_vms(described, lost, self._known.others)
+        owners = {VmId(id): owner for id, owner in self._known.others.items()}
+        ranks = await self._hosted.rank_vms(described, lost, owners)
         expected = self.expected()
         for id, rank in ranks.items():
             if id in expected:
@@ -158,7 +160,7 @@ class LostVms:
             share = random.Random(f"{self._node}/{id}").random()
             self._spec_due[id] = now + share * spread_seconds
 
-    async def _read_specs(self, ids: Collection[str]) -> dict[str, Entry]:
+    async def _read_specs(self, ids: Collection[VmId]) -> dict[VmId, Entry]:
         unread = [id for id in ids if id not in self._specs]
         failures: list[StateError] = []
 
@@ -178,7 +180,7 @@ class LostVms:
             raise failures[0]
         return {id: self._specs[id] for id in ids if id in self._specs}
 
-    async def take_over(self, batch: Mapping[str, Choice]) -> Revision | None:
+    async def take_over(self, batch: Mapping[VmId, Choice]) -> Revision | None:
         """Make this node the owner of all VMs in *batch* or of none; return their token."""
         # A node that gave the VM up itself needs no takeover record.
         taken = [
@@ -196,7 +198,7 @@ class LostVms:
                 self._known.note(id, Owner(self._node, token))
         return token
 
-    async def without_conflicts(self, batch: Mapping[str, Choice]) -> Mapping[str, Choice]:
+    async def without_conflicts(self, batch: Mapping[VmId, Choice]) -> Mapping[VmId, Choice]:
         """Return what is worth another try after the takeover of *batch* was refused."""
         left = {}
         for id, one in batch.items():
@@ -206,22 +208,22 @@ class LostVms:
         # If no other node was first, an owner has returned or changed a spec: the next pass sees it.
         return left if len(left) < len(batch) else {}
 
-    async def read_own_token(self, id: str) -> Revision | None:
+    async def read_own_token(self, id: VmId) -> Revision | None:
         """Return the VM's fencing token if this node owns it. Raises StateError."""
         owner = await self._known.read(id)
         return owner.token if owner is not None and owner.node == self._node else None
 
-    async def read_spec(self, id: str) -> bytes | None:
+    async def read_spec(self, id: VmId) -> bytes | None:
         entry = await self._store.get(SPEC_PREFIX + id)
         return None if entry is None else entry.value
 
-    async def read_former_node(self, id: str) -> str:
+    async def read_former_node(self, id: VmId) -> str:
         """Return the lost node from which the VM was last taken, unless that has returned."""
         entries = (await self._store.list(TAKEN_PREFIX)).entries
         taken = [one for one in entries if one.key.endswith(id)]
         return max(taken, key=lambda one: one.revision).key.split("/")[-2] if taken else UNOWNED
 
-    def leave_to_others(self, ids: Collection[str]) -> list[str]:
+    def leave_to_others(self, ids: Collection[VmId]) -> list[VmId]:
         """Return those of the VMs that are worth handing back, and do not choose them for a while.
 
         It does not count as their failure, and it happens once, so that no VM circles for ever.
@@ -233,11 +235,11 @@ class LostVms:
         self._handed_back_at = recent | dict.fromkeys(found, now)
         return found
 
-    async def disown(self, id: str, token: Revision) -> Revision | None:
+    async def disown(self, id: VmId, token: Revision) -> Revision | None:
         """Make a VM unowned; return None if *token* is stale. Raises StateError."""
         return await self._owners.transfer(id, token, UNOWNED)
 
-    async def hand_back(self, tokens: Mapping[str, Revision]) -> bool:
+    async def hand_back(self, tokens: Mapping[VmId, Revision]) -> bool:
         """Make all of these VMs unowned, or none if a token is stale. Raises StateError."""
         token = await self._owners.disown(tokens)
         if token is not None:
@@ -245,21 +247,21 @@ class LostVms:
                 self._known.note(id, Owner(UNOWNED, token))
         return token is not None
 
-    def note_start(self, id: str) -> None:
+    def note_start(self, id: VmId) -> None:
         self._handed_back_at.pop(id, None)
         self._failed.pop(id, None)
 
-    def note_failure(self, id: str, why: str) -> None:
+    def note_failure(self, id: VmId, why: str) -> None:
         """Leave a VM that did not start here to other nodes, for longer after each failure."""
         failures = self._failed.get(id, (0, 0.0))[0] + 1
         self._failed[id] = failures, self._now() + backoff_seconds(failures)
         self._refuse(id, why)
 
-    def _refuse(self, id: str, why: str) -> None:
+    def _refuse(self, id: VmId, why: str) -> None:
         if self.refusals.get(id) != why:
             log.warning("cannot take over VM from a lost node: %s", why, extra={"vm": id})
         self.refusals[id] = why
 
 
-def _values(specs: Mapping[str, Entry]) -> dict[str, bytes]:
+def _values(specs: Mapping[VmId, Entry]) -> dict[VmId, bytes]:
     return {id: entry.value for id, entry in specs.items()}

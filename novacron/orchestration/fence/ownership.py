@@ -22,6 +22,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.peers import Node
 from novacron.pacing.retry import RetryPolicy
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
 
@@ -46,8 +47,8 @@ class VmOwnership:
         catalog: VmCatalog,
         query_neighbours: Callable[[], Awaitable[Sequence[Neighbour]]],
         marked: Callable[[], Collection[str]],
-        drop: Callable[[str], Awaitable[None]],
-        shut_out: Callable[[str], Awaitable[None]],
+        drop: Callable[[VmId], Awaitable[None]],
+        shut_out: Callable[[VmId], Awaitable[None]],
     ) -> None:
         self._catalog = catalog
         self._inventory = host.inventory
@@ -84,7 +85,7 @@ class VmOwnership:
             or self._record_if_superseding(vm, self._catalog.view().get(vm.id))
         )
 
-    async def confirm(self, id: str, *, starting: bool) -> None:
+    async def confirm(self, id: VmId, *, starting: bool) -> None:
         """Raise VmConflictError if the VM has moved to another node.
 
         With *starting*, also raise VmError if the pool's record is unreadable. Other operations
@@ -129,7 +130,7 @@ class VmOwnership:
                     remedy="restore the quorum; this node then moves its copy to the trash",
                 )
 
-    async def new_owner_name(self, id: str) -> str:
+    async def new_owner_name(self, id: VmId) -> str:
         """Return the name of the node that a local VM has moved to, if any. Raises VmError."""
         vm = self._inventory.vms.get(id)
         if vm is None or vm.is_migrating:
@@ -137,7 +138,7 @@ class VmOwnership:
         newer = self._find_takeover_record(vm) or await self._find_newer_record(vm)
         return newer.node_name if newer else ""
 
-    async def has_left(self, id: str) -> bool:
+    async def has_left(self, id: VmId) -> bool:
         """Return whether another node has a newer record of the VM. Raises StateError.
 
         Checked before a fail-over claim, which would make that node drop its newer copy.
@@ -195,7 +196,7 @@ class VmOwnership:
         for key in self._cluster.view(TAKEOVERS):
             yield from self._id_if_taken_over(key)
 
-    def _id_if_superseded(self, id: str) -> list[str]:
+    def _id_if_superseded(self, id: VmId) -> list[str]:
         """Return *id* if another node has a newer record of this local VM."""
         return [id] if (vm := self._inventory.vms.get(id)) and self.is_superseded(vm) else []
 
@@ -204,7 +205,7 @@ class VmOwnership:
         node, _, id = key.partition("/")
         return [id] if node == self._own else []
 
-    async def _resolve_owner(self, id: str) -> float | None:
+    async def _resolve_owner(self, id: VmId) -> float | None:
         """Drop the VM if another node owns it. Return a delay if the owner is still unknown."""
         vm = self._inventory.vms.get(id)
         if vm is not None and self._find_takeover_record(vm):
@@ -242,7 +243,7 @@ class VmOwnership:
             return True
         return False
 
-    def _acknowledge_takeover(self, id: str) -> None:
+    def _acknowledge_takeover(self, id: VmId) -> None:
         """Delete the notice that another node took a VM over, once it no longer applies here."""
         key = takeover_key(self._own, id)
         if seen := self._cluster.view(TAKEOVERS).get(key):
@@ -250,7 +251,7 @@ class VmOwnership:
             if vm is None or not self._find_takeover_record(vm):
                 self._cluster.publish(TAKEOVERS, key, lambda now: None if now == seen else now)
 
-    async def drop_vm(self, id: str) -> None:
+    async def drop_vm(self, id: VmId) -> None:
         await self._drop(id)
         # Without a record, their rollbacks leave the VM's volumes alone.
         for task in self._tasks.active(id):

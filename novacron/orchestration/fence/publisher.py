@@ -24,6 +24,7 @@ from novacron.orchestration.fence.contract import LocalVms
 from novacron.orchestration.fence.core import VmView, next_step
 from novacron.orchestration.fence.keys import SPEC_PREFIX
 from novacron.orchestration.fence.surrenders import Surrenders
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 
 log = logging.getLogger("novacron.failover")
@@ -43,9 +44,9 @@ class Engine(Protocol):
 
     def has_lease(self) -> bool: ...
 
-    async def claim_vm(self, id: str, described: bytes) -> None: ...
+    async def claim_vm(self, id: VmId, described: bytes) -> None: ...
 
-    async def release_vm(self, id: str, name: str) -> None: ...
+    async def release_vm(self, id: VmId, name: str) -> None: ...
 
     async def apply_change(self, change: Callable[[], Awaitable[Result]]) -> Result: ...
 
@@ -59,8 +60,8 @@ class Publisher:
         node: str,
         hosted: LocalVms,
         ownership: tuple[ResourceOwners, KnownOwners, Arrivals, Surrenders],
-        owned: dict[str, Revision],
-        published: dict[str, bytes],
+        owned: dict[VmId, Revision],
+        published: dict[VmId, bytes],
         lock: trio.Lock,
     ) -> None:
         self._engine = engine
@@ -71,10 +72,10 @@ class Publisher:
         self._published = published
         self._lock = lock
         self._wakeup = trio.Event()
-        self._changed: set[str] = set()
+        self._changed: set[VmId] = set()
         self._reconciled = trio.lowlevel.ParkingLot()
 
-    def notify_changed(self, ids: Collection[str] | None = None) -> None:
+    def notify_changed(self, ids: Collection[VmId] | None = None) -> None:
         """Schedule the changed local VMs for reconciliation; None means all of them."""
         self._changed.update(self._hosted.vm_ids() if ids is None else ids)
         self._wakeup.set()
@@ -99,7 +100,7 @@ class Publisher:
                 await self._wakeup.wait()
                 await trio.sleep(BURST_SECONDS)
 
-    async def reconcile(self, ids: Collection[str]) -> None:
+    async def reconcile(self, ids: Collection[VmId]) -> None:
         """Publish changes to local VMs, and drop the VMs that other nodes own."""
         for id in ids:
             try:
@@ -112,7 +113,7 @@ class Publisher:
             except Exception:
                 log.exception("cannot publish VM spec for fail-over", extra={"vm": id})
 
-    async def _reconcile_vm(self, id: str) -> None:
+    async def _reconcile_vm(self, id: VmId) -> None:
         described, owner = self._hosted.encode_spec(id), self._known.others.get(id)
         if described is None and owner is None and id not in self._owned:
             return
@@ -137,7 +138,7 @@ class Publisher:
             case "yield":
                 await self._yield_to_owner(id)
 
-    async def _publish_vm_spec(self, id: str, described: bytes) -> None:
+    async def _publish_vm_spec(self, id: VmId, described: bytes) -> None:
         async with self._lock:
             token = self._owned.get(id)
             # If the write gets no response, either version may be stored.
@@ -148,18 +149,18 @@ class Publisher:
             ):
                 self._published[id] = described
 
-    async def _yield_to_owner(self, id: str) -> None:
+    async def _yield_to_owner(self, id: VmId) -> None:
         """Drop a VM that another node owns, e.g. after a restore of the local records."""
         async with self._lock:
             owner = await self._known.read(id)
             if owner is not None and owner.node != self._node and not self._hosted.is_busy(id):
                 await self._hosted.drop(id)
 
-    def is_spec_unpublished(self, id: str) -> bool:
+    def is_spec_unpublished(self, id: VmId) -> bool:
         published = self._published.get(id, b"")
         return id in self._hosted.marked_ids() and published != self._hosted.encode_spec(id)
 
-    async def wait_published(self, id: str, name: str) -> None:
+    async def wait_published(self, id: VmId, name: str) -> None:
         """Wait until a quorum has stored the VM's current spec, or raise VmUnavailableError."""
         self.notify_changed([id])
         with trio.move_on_after(LEASE_SECONDS):

@@ -21,6 +21,7 @@ from novacron.cluster.state.store import (
     StateStore,
 )
 from novacron.orchestration.fence.contract import LocalVms
+from novacron.units import VmId
 
 log = logging.getLogger("novacron.failover")
 
@@ -41,7 +42,7 @@ class VmReclaimer:
         hosted: LocalVms,
         owner_prefix: str,
         now: Callable[[], float],
-        vm_has_left: Callable[[str], Awaitable[bool]],
+        vm_has_left: Callable[[VmId], Awaitable[bool]],
     ) -> None:
         self._store = store
         self._node = node
@@ -100,7 +101,7 @@ class VmReclaimer:
                 why="the cluster has started over, and nodes with running VMs reclaim theirs first",
             )
 
-    async def _claim_vm(self, id: str) -> bool:
+    async def _claim_vm(self, id: VmId) -> bool:
         key, node = RECLAIMED_PREFIX + id, self._node.encode()
         if await self._store.commit([Expect(key, None)], [Put(key, node)]) is not None:
             return True

@@ -19,6 +19,7 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.fence.arrivals import Arrivals
 from novacron.orchestration.fence.contract import LocalVms
 from novacron.orchestration.fence.keys import SPEC_PREFIX
+from novacron.units import VmId
 
 Result = TypeVar("Result")
 
@@ -34,14 +35,14 @@ class Engine(Protocol):
 
     def is_leaving(self) -> bool: ...
 
-    async def freeze(self, id: str) -> None: ...
+    async def freeze(self, id: VmId) -> None: ...
 
     async def apply_change(self, change: Callable[[], Awaitable[Result]]) -> Result: ...
 
 
 class LeavingVm(Protocol):
     @property
-    def id(self) -> str: ...
+    def id(self) -> VmId: ...
 
     def describe(self, *, late_writes: bool) -> bytes | None:
         """Return the spec for the next node, or None if the VM is to stay after all."""
@@ -58,8 +59,8 @@ class Surrenders:
         engine: Engine,
         hosted: LocalVms,
         ownership: tuple[ResourceOwners, Heartbeat, Arrivals],
-        owned: dict[str, Revision],
-        published: dict[str, bytes],
+        owned: dict[VmId, Revision],
+        published: dict[VmId, bytes],
         lock: trio.Lock,
     ) -> None:
         self._engine = engine
@@ -68,12 +69,12 @@ class Surrenders:
         self._owned = owned
         self._published = published
         self._lock = lock
-        self.under_way: set[str] = set()
+        self.under_way: set[VmId] = set()
 
-    async def surrender(self, vms: Sequence[LeavingVm]) -> set[str]:
+    async def surrender(self, vms: Sequence[LeavingVm]) -> set[VmId]:
         """Return the ids of those *vms* that have left this node. A failure is only logged."""
-        announced: dict[str, bytes] = {}
-        dropped: dict[str, tuple[Revision, bytes]] = {}
+        announced: dict[VmId, bytes] = {}
+        dropped: dict[VmId, tuple[Revision, bytes]] = {}
 
         async def announce(vm: LeavingVm) -> None:
             if (spec := await self._announce(vm)) is not None:
@@ -135,7 +136,7 @@ class Surrenders:
             return token, flushed_spec
         return token, spec
 
-    async def _disown(self, id: str, token: Revision, spec: bytes) -> bool:
+    async def _disown(self, id: VmId, token: Revision, spec: bytes) -> bool:
         for _ in range(DISOWN_ATTEMPTS):
             # A commit that arrives after a restart of this node must not free a VM that runs again.
             this_run = [self._heart.unchanged()]

@@ -35,6 +35,7 @@ from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.queue import Task
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron.cluster.state.service import ClusterStateService
@@ -130,7 +131,8 @@ class FenceServices(FeatureServices):
             while True:
                 position = events.number - 1
                 await events.read(position, 60.0, "vm")
-                engine.publisher.notify_changed(events.subjects_since(position, "vm"))
+                changed = events.subjects_since(position, "vm")
+                engine.publisher.notify_changed(None if changed is None else [*map(VmId, changed)])
 
     async def leave(self) -> None:
         """Suspend fail-over of this node's VMs for a planned shutdown."""
@@ -139,7 +141,7 @@ class FenceServices(FeatureServices):
 
     async def before_task(self, task: Task) -> None:
         """Pause a VM's replication and fail-over, so no node starts it half-changed by *task*."""
-        for id in task.holds:
+        for id in map(VmId, task.holds):
             await self.hosted.wait_started(id)
             if (vm := self._host.inventory.vms.get(id)) and task.holding.effect != "settle":
                 # If the task was queued behind a migration, the destination may own the VM now.
@@ -168,7 +170,7 @@ class FenceServices(FeatureServices):
                     if self.fence.engine.publisher.is_spec_unpublished(id):
                         await self._release_for_task(id, task.subject)
 
-    async def _release_for_task(self, id: str, name: str) -> None:
+    async def _release_for_task(self, id: VmId, name: str) -> None:
         """Wait out a stop, so that the task is interrupted like any other, or gets the next engine."""
         assert self.fence.engine is not None
         while self.fence.engine.is_stopping:

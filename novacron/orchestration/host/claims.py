@@ -28,6 +28,7 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.run_table import RunTable
 from novacron.pacing import stalls
 from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.live import bounded_views
 from novacron.vm.spec import Vm
@@ -87,7 +88,7 @@ class DiskClaims:
             return True
         return bool(snapshots_met(use, vm, Verdict.WAITS))
 
-    async def wait_turn(self, use: Use, id: str) -> None:
+    async def wait_turn(self, use: Use, id: VmId) -> None:
         """Wait for a while for what nobody has asked for: a replica's round, or else brief tasks."""
         if verdict(use, Use.REPLICA) is Verdict.WAITS:
             await self._wait_for_replica(id)
@@ -100,7 +101,7 @@ class DiskClaims:
             ):
                 await self._tasks.wait_ended(active[0].id)
 
-    async def grant(self, task: Task, id: str) -> None:
+    async def grant(self, task: Task, id: VmId) -> None:
         """Give the disks to a *task* whose turn in the queue has come."""
         if replication := self._displaced_replication(use_of_task(task.kind)):
             await replication.pause_for_task(id)
@@ -127,7 +128,7 @@ class DiskClaims:
         """Have tasks and starts end *view* from now on. The caller holds the VM."""
         self._views[id] = view
 
-    async def close_view(self, id: str, view: View) -> None:
+    async def close_view(self, id: VmId, view: View) -> None:
         """If this fails, the VM's next task removes what is left in its QEMU."""
         try:
             if self._views.get(id) is view:
@@ -149,14 +150,14 @@ class DiskClaims:
         """Return a text that changes before anything writes to the disks of a VM that is idle."""
         return self._epochs.setdefault(id, secrets.token_hex(16))
 
-    async def has_leftover_view(self, id: str) -> bool:
+    async def has_leftover_view(self, id: VmId) -> bool:
         return id not in self._views and await self._guest_with_filters(id) is not None
 
-    async def _guest_with_filters(self, id: str) -> Guest | None:
+    async def _guest_with_filters(self, id: VmId) -> Guest | None:
         guest = self._states.get(id).guest
         return guest if guest and await trio.Path(guest.directory / VIEW_MARKER).exists() else None
 
-    async def _remove_filters(self, id: str) -> None:
+    async def _remove_filters(self, id: VmId) -> None:
         if (guest := await self._guest_with_filters(id)) is None:
             return
         with stalls.move_on_after(RELEASE_SECONDS):
@@ -171,7 +172,7 @@ class DiskClaims:
             remedy="check the VM's pools with `novacron pool`, and try again",
         )
 
-    async def _wait_for_view(self, use: Use, id: str) -> None:
+    async def _wait_for_view(self, use: Use, id: VmId) -> None:
         with trio.move_on_after(REPLICA_WAIT_SECONDS):
             while self._meets_view(use, id, Verdict.WAITS):
                 await self._viewed[id].wait()
@@ -179,7 +180,7 @@ class DiskClaims:
         vm = self._inventory.get(id)
         raise _being_read_error(f"cannot read the disks of {vm.name}", vm, Use.BACKUP)
 
-    async def displace(self, use: Use, id: str, holder: TaskContext | None = None) -> None:
+    async def displace(self, use: Use, id: VmId, holder: TaskContext | None = None) -> None:
         """Cancel the tasks that *use* displaces.
 
         With the task that holds the VM, also delete the snapshots of the readers that it displaces.
@@ -195,7 +196,7 @@ class DiskClaims:
                 await (await self._hooks.remove_snapshot.use())(holder, id, name)
 
     @contextlib.asynccontextmanager
-    async def seized(self, use: Use, id: str) -> AsyncIterator[None]:
+    async def seized(self, use: Use, id: VmId) -> AsyncIterator[None]:
         """Take the disks for a *use* that has no task. A displaced replica waits for the block."""
         await self.displace(use, id)
         replication = self._displaced_replication(use)
@@ -227,7 +228,7 @@ class DiskClaims:
             else None
         )
 
-    async def _wait_for_replica(self, id: str) -> None:
+    async def _wait_for_replica(self, id: VmId) -> None:
         if (replication := self._hooks.replication.loaded) is None:
             return
         seconds = self._replica_waits.get(id, REPLICA_WAIT_SECONDS)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from novacron.parsing.text import format_size
 from novacron.tasks.record import Task, TaskArguments
+from novacron.units import VmId
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import allocation
 
@@ -73,7 +74,7 @@ def cost_of_bytes(by_pool: Mapping[str, int], text: str) -> str:
     return text.replace("{}", " and ".join(amounts)) if amounts else ""
 
 
-def disks_of(host: Host, vm_id: str, disk_id: str | None = None) -> list[Disk]:
+def disks_of(host: Host, vm_id: VmId, disk_id: str | None = None) -> list[Disk]:
     """Return a VM's disks, or only the one with *disk_id*; none if the VM is not on this node."""
     vm = host.inventory.vms.get(vm_id)
     return [disk for disk in vm.disks if disk_id in (None, disk.id)] if vm else []

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.qemu.guards import Guard
 from novacron.vm.storage.drivers import pool_driver
@@ -74,7 +75,7 @@ class Fence:
         self._hooks = hooks
         self._hook = hooks.leases
 
-    def deadline(self, id: str, name: str) -> float | None:
+    def deadline(self, id: VmId, name: str) -> float | None:
         """Return until when the VM may run here (CLOCK_BOOTTIME seconds), or None if unlimited.
 
         Raises VmUnavailableError: another node may run it.
@@ -85,7 +86,7 @@ class Fence:
             raise self._hook.unavailable_error()
         return None  # No VM has a lease, or the fence would have loaded before READY.
 
-    async def confirm_lease(self, id: str, name: str) -> None:
+    async def confirm_lease(self, id: VmId, name: str) -> None:
         """Like :meth:`deadline`, but wait for the claim that follows each task on the VM."""
         try:
             self.deadline(id, name)
@@ -94,7 +95,7 @@ class Fence:
                 await self.wait_settled(id)
             self.deadline(id, name)
 
-    def is_settling(self, id: str) -> bool:
+    def is_settling(self, id: VmId) -> bool:
         """Return whether :meth:`deadline` refuses the VM although this node has its lease."""
         try:
             self.deadline(id, id)
@@ -102,7 +103,7 @@ class Fence:
             return (leases := self._hook.loaded) is not None and not leases.doubt(id)
         return False
 
-    async def deadline_for_start(self, id: str, name: str) -> float | None:
+    async def deadline_for_start(self, id: VmId, name: str) -> float | None:
         """Like :meth:`deadline`, but wait for a claim that is under way, which must succeed."""
         try:
             return self.deadline(id, name)
@@ -180,14 +181,14 @@ class Fence:
         if failure is not None:
             raise failure
 
-    async def confirm_owner(self, id: str, *, starting: bool = False) -> None:
+    async def confirm_owner(self, id: VmId, *, starting: bool = False) -> None:
         """Confirm that this node owns the VM, refreshing its record; call before any change.
 
         Raises VmError: another node owns the VM, or with *starting* that cannot be ruled out.
         """
         await (await self._hooks.ownership.use()).confirm(id, starting=starting)
 
-    async def shut_out_late_writes(self, id: str) -> None:
+    async def shut_out_late_writes(self, id: VmId) -> None:
         """Wait for the VM's fence as a start would, unless a stop or a lost pool ends that."""
         with contextlib.suppress(ShutOutInterruptedError, PoolUnavailableError):
             await self.confirm_owner(id, starting=True)
@@ -196,7 +197,7 @@ class Fence:
         """Pause a VM's replication and fail-over, so no node starts it half-changed by *task*."""
         await (await self._hooks.before_task.use())(task)
 
-    async def wait_settled(self, id: str) -> None:
+    async def wait_settled(self, id: VmId) -> None:
         """Wait until it is known whether this node owns the VM."""
         await (await self._hook.use()).wait_settled(id)
 

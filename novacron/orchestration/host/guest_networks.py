@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Collection, Mapping
 from typing import TYPE_CHECKING
 
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ class Reservations:
         """Return the names of the other projects' networks that *project* may use."""
         return await (await self._hook.use()).shared_with(project)
 
-    async def peer_names(self) -> Mapping[str, str]:
+    async def peer_names(self) -> Mapping[VmId, str]:
         """Return the names, by id, of the VMs that a firewall rule can mean now."""
         return await (await self._hook.use()).peer_names()
 
@@ -83,7 +84,7 @@ class Reservations:
             with contextlib.suppress(VmUnavailableError):
                 await (await self._hook.use()).release_deleted(vm)
 
-    async def release_forgotten(self, vm_id: str) -> None:
+    async def release_forgotten(self, vm_id: VmId) -> None:
         await (await self._hook.use()).release_forgotten(vm_id)
 
 

@@ -17,6 +17,7 @@ from novacron.orchestration.host.relations import with_current_names, without_de
 from novacron.parsing.project_names import in_project, project_of
 from novacron.tasks.references import as_name, find, unknown_error
 from novacron.tasks.stored_records import UnreadableRecord, load_records
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Image, Vm
@@ -66,11 +67,11 @@ class Inventory:
     def __init__(self, records: HostRecords, on_change: _Publish) -> None:
         self._records = records
         self._on_change = on_change
-        self._vms: dict[str, Vm] = {}
+        self._vms: dict[VmId, Vm] = {}
         self._by_name: dict[str, list[Vm]] = {}
         """By lower-case name. A migration or a fail-over may introduce a duplicate."""
         self._by_project = ProjectIndex()
-        self.related: dict[str, Vm] = {}
+        self.related: dict[VmId, Vm] = {}
         """The VMs that refer to others, by id."""
         self.observers: list[Callable[[Vm | None, Vm | None], None]] = []
         """Called with a VM before and after each change; None means not on this node."""
@@ -78,10 +79,10 @@ class Inventory:
         self.unreadable: list[UnreadableRecord] = []
         """Stored VMs and images that cannot be read. Their files and names stay reserved."""
         self._writing = trio.Lock()
-        self._volume_subscribers: list[Callable[[str], Awaitable[None]]] = []
-        self._newer: dict[str, dict[str, Any]] = {}
+        self._volume_subscribers: list[Callable[[VmId], Awaitable[None]]] = []
+        self._newer: dict[VmId, dict[str, Any]] = {}
         """Raw records written by a later release, by id."""
-        self._remote_names: Mapping[str, str] = {}
+        self._remote_names: Mapping[VmId, str] = {}
 
     async def open(self) -> None:
         """Load the VM and image records from the database into memory."""
@@ -111,10 +112,10 @@ class Inventory:
                 )
 
     @property
-    def vms(self) -> Mapping[str, Vm]:
+    def vms(self) -> Mapping[VmId, Vm]:
         return self._vms
 
-    def get(self, id: str) -> Vm:
+    def get(self, id: VmId) -> Vm:
         """Return the VM with this id. Raises VmNotFoundError if it is not on this node."""
         vm = self._vms.get(id)
         if isinstance(id, IdInProject) and (vm is None or project_of(vm.name) != id.project):
@@ -163,7 +164,7 @@ class Inventory:
         changed = [one for one in ("name", *SETTINGS) if getattr(before, one) != getattr(vm, one)]
         self._on_change("vm", vm.id, vm.name, **({"changed": changed} if changed else {}))
 
-    def _replace_cached_vm(self, id: str, vm: Vm | None) -> None:
+    def _replace_cached_vm(self, id: VmId, vm: Vm | None) -> None:
         before = self._vms.get(id)
         if before is not None:
             key = before.name.lower()
@@ -186,13 +187,13 @@ class Inventory:
         async with self._writing:
             return await self._save_vm_and_referrers(vm, self._records.apply)
 
-    async def update(self, id: str, /, **changes: Any) -> Vm:
+    async def update(self, id: VmId, /, **changes: Any) -> Vm:
         """Set some fields of the VM's current record. Raises as :meth:`modify`."""
         if unknown := changes.keys() - Vm.model_fields.keys():
             raise TypeError(f"a VM has no field {', '.join(sorted(unknown))}")
         return await self.modify(id, lambda vm: vm.model_copy(update=changes))
 
-    async def modify(self, id: str, change: Callable[[Vm], Vm], store: Store | None = None) -> Vm:
+    async def modify(self, id: VmId, change: Callable[[Vm], Vm], store: Store | None = None) -> Vm:
         """Atomically apply *change* to the VM's current record and save the result.
 
         *store* writes the record in one transaction with other changes, as ``task.commit`` does,
@@ -215,7 +216,7 @@ class Inventory:
         async with self._writing:
             return
 
-    def subscribe_volumes(self, changed: Callable[[str], Awaitable[None]]) -> None:
+    def subscribe_volumes(self, changed: Callable[[VmId], Awaitable[None]]) -> None:
         """Register a callback that :meth:`modify` awaits when a VM's disks or snapshots change."""
         self._volume_subscribers.append(changed)
 
@@ -247,13 +248,13 @@ class Inventory:
             for vm in vms:
                 self.cache(vm)
 
-    async def drop(self, id: str) -> None:
+    async def drop(self, id: VmId) -> None:
         """Delete a VM's record, if it exists."""
         async with self._writing:
             await self._records.apply(Remove("machine", id))
             self.uncache(id)
 
-    def uncache(self, id: str) -> None:
+    def uncache(self, id: VmId) -> None:
         """Remove a deleted VM from the in-memory cache and notify observers."""
         vm = self._vms.get(id)
         if vm is not None:
@@ -264,7 +265,7 @@ class Inventory:
         """Return *vm* with its references to other VMs resolved to their current names."""
         return with_current_names(vm, self._names() if _refers_to_other_vms(vm) else {})
 
-    async def refresh_references(self, remote_names: Mapping[str, str]) -> None:
+    async def refresh_references(self, remote_names: Mapping[VmId, str]) -> None:
         """Update references to renamed VMs. *remote_names*: other nodes' VM names, by id."""
         self._remote_names = remote_names
         if not self.related:
@@ -274,18 +275,18 @@ class Inventory:
                 self._refresh_stale_vm_references(self._names()), self._records.apply
             )
 
-    async def forget_dependency(self, deleted_id: str) -> None:
+    async def forget_dependency(self, deleted_id: VmId) -> None:
         """Remove a deleted VM from the start dependencies (``after``) of all other VMs."""
         async with self._writing:
             changed = self._referring_vms_changed_by(lambda vm: without_dependency(vm, deleted_id))
             await self._save_and_cache_vms(changed, self._records.apply)
 
-    def _names(self) -> dict[str, str]:
+    def _names(self) -> dict[VmId, str]:
         """Return the names of all known VMs by id; local VMs come first and take precedence."""
         local = {id: vm.name for id, vm in self._vms.items()}
         return local | {id: name for id, name in self._remote_names.items() if id not in local}
 
-    def _refresh_stale_vm_references(self, names: Mapping[str, str]) -> list[Vm]:
+    def _refresh_stale_vm_references(self, names: Mapping[VmId, str]) -> list[Vm]:
         return self._referring_vms_changed_by(lambda vm: with_current_names(vm, names))
 
     def _referring_vms_changed_by(self, change: Callable[[Vm], Vm]) -> list[Vm]:

@@ -7,7 +7,9 @@ from collections.abc import AsyncIterator
 
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError
+from novacron.vm.spec import NO_VM_ID
 
 
 class VmNameGuard:
@@ -22,7 +24,7 @@ class VmNameGuard:
         """Return the id of the VM for which *name* is reserved on this node, if any."""
         return self._reserved.get(name.lower())
 
-    async def check(self, name: str, vm_id: str = "") -> None:
+    async def check(self, name: str, vm_id: VmId = NO_VM_ID) -> None:
         """Raise VmConflictError if a VM other than *vm_id* has the name on any node."""
         if self._vm_already_has_name(name, vm_id):
             return
@@ -30,7 +32,7 @@ class VmNameGuard:
         await (await self._cluster.use()).check(name, vm_id)
 
     @contextlib.asynccontextmanager
-    async def reserving(self, name: str, vm_id: str) -> AsyncIterator[None]:
+    async def reserving(self, name: str, vm_id: VmId) -> AsyncIterator[None]:
         """Reserve *name* while the block adds the VM to the inventory. Raises VmConflictError."""
         if self._vm_already_has_name(name, vm_id):
             yield
@@ -45,7 +47,7 @@ class VmNameGuard:
             del self._reserved[name.lower()]
             cluster.reconcile(name)
 
-    def _vm_already_has_name(self, name: str, vm_id: str) -> bool:
+    def _vm_already_has_name(self, name: str, vm_id: VmId) -> bool:
         return any(vm.id == vm_id for vm in self._inventory.vms_named(name))
 
     def _check_name_free_locally(self, name: str) -> None:

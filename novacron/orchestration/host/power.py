@@ -26,6 +26,7 @@ from novacron.orchestration.host.shutdown_hold import HOLD_REASON, ShutdownHold
 from novacron.orchestration.host.state_saver import StateSaver
 from novacron.pacing import stalls
 from novacron.tasks.queue import Tasks
+from novacron.units import VmId
 from novacron.vm.devices import state_files
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.hypervisor import Hypervisor
@@ -85,7 +86,7 @@ class VmPower:
         if before is not None and after is None:
             self._states.apply(before.id, run_state.departed)
 
-    def state(self, id: str) -> RunState:
+    def state(self, id: VmId) -> RunState:
         """Return the run state of a VM. One that this node does not know is stopped."""
         return self._states.get(id)
 
@@ -99,20 +100,20 @@ class VmPower:
         ids = (id for id, state in states.items() if id in vms and state.phase is Phase.RUNNING)
         return [self.at_committed_size(vms[id]) for id in ids]
 
-    def report_waiting(self, id: str, why: str) -> None:
+    def report_waiting(self, id: VmId, why: str) -> None:
         """Show what the automatic start of a VM waits for; empty if it no longer waits."""
         self._states.apply(id, run_state.waiting_for, why)
 
-    def report_failed_start(self, id: str, reason: str) -> None:
+    def report_failed_start(self, id: VmId, reason: str) -> None:
         """Show why an automatic start failed, as the VM's last exit."""
         self._states.apply(id, run_state.start_failed, reason)
 
-    def forget_restarts(self, id: str) -> None:
+    def forget_restarts(self, id: VmId) -> None:
         """Forget the restarts and the last exit of a VM that a task is about to start."""
         self._states.apply(id, run_state.started_by_task)
 
     def inherit_history(
-        self, id: str, restarts: int, last_exit: str | None, crashed_at: float | None
+        self, id: VmId, restarts: int, last_exit: str | None, crashed_at: float | None
     ) -> None:
         """Take over the restarts and exits of a VM from the source of its migration."""
         self._states.apply(id, run_state.arrived, restarts, last_exit, crashed_at)
@@ -144,14 +145,14 @@ class VmPower:
         self._nursery = nursery
         found = await self._hypervisor.find_all()
 
-        async def adopt(id: str, process: Process) -> None:
+        async def adopt(id: VmId, process: Process) -> None:
             with contained("adopt a running VM", id):
                 await self._adopt_qemu_process(id, process)
 
         # Together, so that one QEMU that does not answer holds up no other.
         async with trio.open_nursery() as adopting:
             for id, process in found.items():
-                adopting.start_soon(adopt, id, process)
+                adopting.start_soon(adopt, VmId(id), process)
         if self.all_guests():
             nursery.start_soon(self._separate_adopted_vms)
         for vm in self._inventory.vms.values():
@@ -163,7 +164,7 @@ class VmPower:
         with contained("close the VMs' run directories to each other"):
             await self._hypervisor.launcher.close_run_root()
 
-    async def _adopt_qemu_process(self, id: str, process: Process) -> None:
+    async def _adopt_qemu_process(self, id: VmId, process: Process) -> None:
         vm = self._inventory.vms.get(id)
         ours = await self._hypervisor.is_ours(process)
         # A VM migrating between two nodes on one host has two QEMUs: leave the other node's alone.
@@ -368,7 +369,7 @@ class VmPower:
             why=(self.state(guest.id).last_exit or "") if ended else why,
         )
 
-    def rename_guest(self, id: str, name: str) -> None:
+    def rename_guest(self, id: VmId, name: str) -> None:
         if guest := self.state(id).guest:
             guest.name = name
 
@@ -392,7 +393,7 @@ class VmPower:
             await self._inventory.update(id, wanted="stopped")
 
     @contextlib.contextmanager
-    def retrying_start(self, id: str) -> Iterator[None]:
+    def retrying_start(self, id: VmId) -> Iterator[None]:
         """Retry an automatic start that fails before QEMU launches, as if the VM had crashed."""
         assert self._nursery is not None
         run = self.state(id).launches
@@ -404,7 +405,7 @@ class VmPower:
                 self._nursery.start_soon(self._restart, id, run)
             raise
 
-    async def _restart(self, id: str, run: int) -> None:
+    async def _restart(self, id: VmId, run: int) -> None:
         """Restart the VM with exponential back-off until a QEMU launches."""
         while (vm := self._vm_needing_start(id, run)) is not None:
             state = self._states.apply(id, run_state.restarting)
@@ -419,13 +420,13 @@ class VmPower:
                     raise
 
     async def start_when_possible(
-        self, id: str, slots: trio.CapacityLimiter, again: bool = False
+        self, id: VmId, slots: trio.CapacityLimiter, again: bool = False
     ) -> None:
         """Autostart a VM, if still needed, once no task, rollback or unavailable pool blocks it."""
         await self._start_vm_once_unblocked(id, self.state(id).launches if again else 0, slots)
 
     async def _start_vm_once_unblocked(
-        self, id: str, run: int, slots: trio.CapacityLimiter
+        self, id: VmId, run: int, slots: trio.CapacityLimiter
     ) -> bool:
         """Start a VM once nothing blocks it; return False if it no longer needs starting."""
         try:
@@ -454,7 +455,7 @@ class VmPower:
         finally:
             self.report_waiting(id, "")
 
-    def _vm_needing_start(self, id: str, run: int) -> Vm | None:
+    def _vm_needing_start(self, id: VmId, run: int) -> Vm | None:
         """Return the VM if it should be running and has not started since launch number *run*."""
         vm = self._inventory.vms.get(id)
         return vm if vm is not None and run_state.needs_start(self.state(id), vm, run) else None
@@ -481,11 +482,11 @@ class VmPower:
             self._events.publish("vm", vm.id, vm.name, state="stopped", why=why)
         return True
 
-    async def wait_automatic_start(self, id: str) -> None:
+    async def wait_automatic_start(self, id: VmId) -> None:
         """Wait until the node is neither autostarting the VM nor restoring its image locks."""
         await self._states.wait_while(id, lambda state: state.has_automatic_work)
 
-    async def wait_launched(self, id: str) -> None:
+    async def wait_launched(self, id: VmId) -> None:
         """Wait until no QEMU is being launched for the VM."""
         await self._states.wait_while(id, lambda state: state.is_launching)
 

@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from novacron.parsing.project_names import project_of
+from novacron.units import VmId
 
 
 class ProjectIndex:
     def __init__(self) -> None:
-        self._ids: dict[str, set[str]] = {}
-        self._projects: dict[str, str] = {}
+        self._ids: dict[str, set[VmId]] = {}
+        self._projects: dict[VmId, str] = {}
 
-    def update(self, id: str, name: str | None) -> None:
+    def update(self, id: VmId, name: str | None) -> None:
         """Note the full name of a VM, or None once it is gone."""
         if (before := self._projects.pop(id, None)) is not None:
             self._ids[before].remove(id)
@@ -22,5 +23,5 @@ class ProjectIndex:
             project = self._projects[id] = project_of(name)
             self._ids.setdefault(project, set()).add(id)
 
-    def ids_in(self, projects: Collection[str]) -> set[str]:
+    def ids_in(self, projects: Collection[str]) -> set[VmId]:
         return {id for project in projects for id in self._ids.get(project, ())}

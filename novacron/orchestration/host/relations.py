@@ -10,24 +10,25 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from novacron.parsing.project_names import in_project, project_of
+from novacron.units import VmId
 from novacron.vm.errors import VmInvalidError
-from novacron.vm.spec import Vm
+from novacron.vm.spec import NO_VM_ID, Vm
 
 _SETTINGS = ("after", "near", "away_from")
 
 
-def with_current_names(vm: Vm, names: Mapping[str, str]) -> Vm:
+def with_current_names(vm: Vm, names: Mapping[VmId, str]) -> Vm:
     """Return *vm* with its references resolved to current names; the same object if unchanged.
 
     A name with an unknown id is bound again: older releases stored no id, and an imported VM has a
     new one. *names* has every known VM's name by id; among duplicates the first wins.
     """
-    ids: dict[str, str] = {}
+    ids: dict[str, VmId] = {}
     project = project_of(vm.name)
 
     def current_name_of_vm(name: str) -> str:
         id = vm.related_ids.get(name)
-        if project_of(names.get(id or "", name)) != project:
+        if project_of(names.get(id or NO_VM_ID, name)) != project:
             id = None
         name = in_project(project, name)
         if id not in names:

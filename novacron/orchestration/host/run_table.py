@@ -9,6 +9,7 @@ from typing import Concatenate, Final, ParamSpec
 import trio
 
 from novacron.orchestration.host.run_state import RunState
+from novacron.units import VmId
 
 Arguments = ParamSpec("Arguments")
 Step = Callable[[RunState], RunState]
@@ -20,19 +21,19 @@ class RunTable:
     """The run states by VM id. No change has a checkpoint, so none can part a check from its effect."""
 
     def __init__(self) -> None:
-        self._states: dict[str, RunState] = {}
-        self._changed: dict[str, trio.Event] = {}
+        self._states: dict[VmId, RunState] = {}
+        self._changed: dict[VmId, trio.Event] = {}
 
-    def get(self, id: str) -> RunState:
+    def get(self, id: VmId) -> RunState:
         return self._states.get(id, _NEVER_RAN)
 
-    def all(self) -> dict[str, RunState]:
+    def all(self) -> dict[VmId, RunState]:
         """Return a copy of the states. Those with a QEMU are in the order in which they got it."""
         return dict(self._states)
 
     def apply(
         self,
-        id: str,
+        id: VmId,
         step: Callable[Concatenate[RunState, Arguments], RunState],
         *arguments: Arguments.args,
         **named: Arguments.kwargs,
@@ -51,7 +52,7 @@ class RunTable:
         return after
 
     @contextlib.contextmanager
-    def during(self, id: str, begin: Step, end: Step) -> Iterator[None]:
+    def during(self, id: VmId, begin: Step, end: Step) -> Iterator[None]:
         """Apply *begin* now, and *end* however the block ends."""
         self.apply(id, begin)
         try:
@@ -59,7 +60,7 @@ class RunTable:
         finally:
             self.apply(id, end)
 
-    async def wait_while(self, id: str, condition: Callable[[RunState], bool]) -> None:
+    async def wait_while(self, id: VmId, condition: Callable[[RunState], bool]) -> None:
         """Wait until *condition* is false. If it is already, this is no checkpoint."""
         while condition(self.get(id)):
             await self._changed.setdefault(id, trio.Event()).wait()

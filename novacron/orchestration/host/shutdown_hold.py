@@ -7,6 +7,7 @@ from typing import Final
 
 from novacron.orchestration.host import run_state
 from novacron.orchestration.host.run_table import RunTable
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError
 
 HOLD_REASON: Final = "the cluster is shutting down"
@@ -22,14 +23,14 @@ class ShutdownHold:
         self.is_active = False
         self._states = states
 
-    def add_vms(self, ids: Iterable[str]) -> set[str]:
+    def add_vms(self, ids: Iterable[VmId]) -> set[VmId]:
         """Keep the desired state of these VMs at their exit; return those not held before."""
         added = {id for id in ids if not self._states.get(id).is_held}
         for id in added:
             self._states.apply(id, run_state.held, True)
         return added
 
-    def release_vms(self) -> set[str]:
+    def release_vms(self) -> set[VmId]:
         """End the hold on every VM, and return their ids."""
         released = {id for id, state in self._states.all().items() if state.is_held}
         for id in released:

@@ -12,6 +12,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.host.fence import Fence, check_same_stay
 from novacron.orchestration.host.inventory import Inventory
 from novacron.pacing import stalls
+from novacron.units import VmId
 from novacron.vm.devices import state_files
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
@@ -63,7 +64,7 @@ class StateSaver:
 
     async def _try_save(self, copy: WorkingCopy, *, even_if_unchanged: bool = False) -> bool:
         await self.pools_prepared.wait()
-        id, copies = copy.vm_id, self._pools.working_copies
+        id, copies = VmId(copy.vm_id), self._pools.working_copies
         read = copies.read if even_if_unchanged else copies.unsaved
         try:
             while self._settled_vm(id) and await read(copy):
@@ -91,7 +92,7 @@ class StateSaver:
         check_same_stay(self._inventory.vms.get(vm.id), vm)
         self._fence.deadline(vm.id, vm.name)
 
-    def _settled_vm(self, id: str) -> Vm | None:
+    def _settled_vm(self, id: VmId) -> Vm | None:
         """Return the VM, unless the other node of a migration may be running it."""
         vm = self._inventory.vms.get(id)
         return vm if vm and not vm.is_migrating else None

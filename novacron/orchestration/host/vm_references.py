@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from novacron.parsing.project_names import short_name
 from novacron.tasks.references import as_name, find, is_within, matching_ids
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron.orchestration.host.inventory import Inventory
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
 def matching_vms(inventory: Inventory, reference: str) -> list[Vm]:
     """Return the VMs that match *reference* by id, else by name, else by id prefix."""
     vms, text = inventory.vms, short_name(reference)
-    if (whole := vms.get(text)) and is_within(reference, whole.name):
+    if (whole := vms.get(VmId(text))) and is_within(reference, whole.name):
         return [whole]
     if named := inventory.vms_named(as_name(reference)):
         return named

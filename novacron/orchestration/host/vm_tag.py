@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from novacron.orchestration.host.cold_starts import next_cpu_model
 from novacron.parsing.entity_tags import tag_of
 from novacron.tasks.conditions import require_match
+from novacron.units import VmId
 from novacron.vm.spec import Disk, Image, Vm, VmSpec
 
 if TYPE_CHECKING:
@@ -58,4 +59,4 @@ async def check_task(task: Task, inventory: Inventory) -> None:
     """Raise StaleETagError if the VM that *task* now holds is not the one that its caller read."""
     # An edit that is being saved has not seen the task, and so comes first.
     await inventory.wait_saved()
-    require_match("VM", task.if_match, vm_tag(inventory.get(task.holds[0]), inventory.images))
+    require_match("VM", task.if_match, vm_tag(inventory.get(VmId(task.holds[0])), inventory.images))

@@ -10,6 +10,7 @@ from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.identity.core import AwayVm, Census, KnownVm, ancestors_of, locate
 from novacron.orchestration.sites.copies.records import PRIMARIES
 from novacron.orchestration.sites.pairing.records import PAIRINGS
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron.orchestration.cluster_records import ClusterRecords
@@ -24,11 +25,11 @@ ARRIVAL_SECONDS: Final = 900.0
 def take_census(
     cluster: ClusterRecords,
     own: Node,
-    local: Mapping[str, Vm],
+    local: Mapping[VmId, Vm],
     neighbours: Sequence[Neighbour] = (),
     *,
     just_asked: bool = False,
-    records: Mapping[str, VmRecord] | None = None,
+    records: Mapping[VmId, VmRecord] | None = None,
 ) -> Census:
     """Return the cluster's VMs, also those of nodes that are down; this node's come first.
 
@@ -65,7 +66,7 @@ def _arriving(cluster: ClusterRecords) -> set[str]:
     }
 
 
-def away_vms(cluster: ClusterRecords, *, with_disowned: bool = False) -> dict[str, AwayVm]:
+def away_vms(cluster: ClusterRecords, *, with_disowned: bool = False) -> dict[VmId, AwayVm]:
     """Return the VMs that other sites have, by id; those of deleted projects only on request."""
     pairings = {pairing.id: pairing for pairing in cluster.view(PAIRINGS).values()}
     found = {}
@@ -96,7 +97,7 @@ def _from_local(vm: Vm, own: Node) -> KnownVm:
     )
 
 
-def _from_record(id: str, record: VmRecord) -> KnownVm:
+def _from_record(id: VmId, record: VmRecord) -> KnownVm:
     spec = record.spec
     taken = spec.get("taken") or spec.get("earlier_takeover") or {}
     return KnownVm(
@@ -113,7 +114,9 @@ def _from_record(id: str, record: VmRecord) -> KnownVm:
     )
 
 
-def _reported(neighbours: Sequence[Neighbour], catalog: Mapping[str, KnownVm]) -> Iterator[KnownVm]:
+def _reported(
+    neighbours: Sequence[Neighbour], catalog: Mapping[VmId, KnownVm]
+) -> Iterator[KnownVm]:
     for neighbour in neighbours:
         for vm in neighbour.vms:
             recorded = catalog.get(vm["id"])  # A report has no ancestors.

@@ -15,6 +15,7 @@ from typing import Any, Final, Literal
 
 from novacron.parsing.project_names import project_of
 from novacron.record import Record
+from novacron.units import VmId
 
 FOREVER: Final = float(2**36)
 """Stands for the time of a restore that an older release did not record."""
@@ -33,7 +34,7 @@ def ancestors_of(
 class KnownVm(Record):
     """A VM of this cluster, under its present name and on its present node."""
 
-    id: str
+    id: VmId
     name: str
     tags: Sequence[str]
     node: str
@@ -59,7 +60,7 @@ class KnownVm(Record):
 class AwayVm(Record):
     """A VM that another site has, under the name that it had here."""
 
-    id: str
+    id: VmId
     name: str
     pairing: str
     site: str
@@ -80,15 +81,15 @@ class Fate(Record):
 
 
 def locate(
-    confirmed: Iterable[KnownVm], recorded: Mapping[str, KnownVm], remembered: Iterable[KnownVm]
-) -> dict[str, KnownVm]:
+    confirmed: Iterable[KnownVm], recorded: Mapping[VmId, KnownVm], remembered: Iterable[KnownVm]
+) -> dict[VmId, KnownVm]:
     """Return each VM once, by id. Lists, searches and the census all decide by this function.
 
     The word of a node that responds (*confirmed*) beats the catalog (*recorded*), which beats a
     silent node's last report (*remembered*). Of two equal claims, the first wins.
     """
-    found: dict[str, KnownVm] = {}
-    disputed: dict[str, list[KnownVm]] = {}
+    found: dict[VmId, KnownVm] = {}
+    disputed: dict[VmId, list[KnownVm]] = {}
     for vm in confirmed:
         if (first := found.setdefault(vm.id, vm)) is not vm:
             disputed.setdefault(vm.id, [first]).append(vm)
@@ -125,8 +126,8 @@ class Census:
 
     def __init__(
         self,
-        vms: Mapping[str, KnownVm],
-        away: Mapping[str, AwayVm],
+        vms: Mapping[VmId, KnownVm],
+        away: Mapping[VmId, AwayVm],
         *,
         is_complete: bool = True,
         arriving: Container[str] = (),
@@ -134,7 +135,7 @@ class Census:
         self.vms, self.away, self.is_complete = vms, away, is_complete
         self._arriving = arriving
 
-    def fate(self, id: str, name: str) -> Fate:
+    def fate(self, id: VmId, name: str) -> Fate:
         """Return what became of the VM *id*, which the caller last knew as *name*."""
         away = self.away.get(id)
         if away and away.is_paired:
@@ -163,7 +164,7 @@ class Census:
             (old, id, name, at) for id, (name, former, at) in vms.items() for old in former
         )
 
-    def follow(self, names: Mapping[str, str], node: str = "") -> dict[str, str]:
+    def follow(self, names: Mapping[VmId, str], node: str = "") -> dict[str, str]:
         """Return the VMs to protect, names by id, after the renames and restores of *names*.
 
         With the id of a *node*, it follows only that node's VMs, which no other knows as well.

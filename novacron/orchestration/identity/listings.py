@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.identity.core import KnownVm, locate
 from novacron.record import Record
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -54,7 +55,7 @@ class Listings(Record):
             if (record := catalog.get(id)) and (id in stranded or (id, record.node) in claimed)
         }
         located = locate(confirmed, recorded, remembered)
-        leftovers: dict[str, set[str]] = defaultdict(set)
+        leftovers: dict[str, set[VmId]] = defaultdict(set)
         for id, node in claimed:
             if located[id].node != node:
                 leftovers[node].add(id)
@@ -66,9 +67,9 @@ class Listings(Record):
         )
 
 
-def _in_several(sources: Iterable[Collection[str]]) -> set[str]:
-    seen: set[str] = set()
-    repeated: set[str] = set()
+def _in_several(sources: Iterable[Collection[VmId]]) -> set[VmId]:
+    seen: set[VmId] = set()
+    repeated: set[VmId] = set()
     for ids in sources:
         repeated |= seen.intersection(ids)
         seen.update(ids)
@@ -82,5 +83,5 @@ def _claim(node: Node, vm: responses.VmSummary) -> KnownVm:
     )
 
 
-def _without(neighbour: Neighbour, ids: Collection[str]) -> Neighbour:
+def _without(neighbour: Neighbour, ids: Collection[VmId]) -> Neighbour:
     return neighbour._replace(vms=neighbour.vms.with_changes((), ids)) if ids else neighbour

@@ -12,6 +12,7 @@ from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.identity.core import AwayVm, Census
 from novacron.parsing.project_names import project_of
 from novacron.record import Record
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron.orchestration.cluster_records import ClusterRecords
@@ -28,7 +29,7 @@ class Restore(Record):
     keeps_identity: bool = False
     """Whether it stands in for a deleted original under any name, as a VM from the trash does."""
 
-    def is_left_out_by(self, named: Mapping[str, str]) -> bool:
+    def is_left_out_by(self, named: Mapping[VmId, str]) -> bool:
         """Return whether a schedule or a protection names a VM that this one replaces, but will not
         follow it to this one. *named* has the names of that schedule's or protection's VMs, by id.
         """
@@ -36,7 +37,7 @@ class Restore(Record):
             self._takes_name_of(id) or self._is_not_followed(id, name) for id, name in named.items()
         )
 
-    def replaces(self, id: str, name: str) -> bool:
+    def replaces(self, id: VmId, name: str) -> bool:
         """Return whether the restored VM takes the place of the VM *id*, rather than copying it."""
         if self.census.fate(id, name).state == "deleted":
             return id == self.original.id or name.lower() == self.name.lower()
@@ -46,7 +47,7 @@ class Restore(Record):
     def _keeps_name(self) -> bool:
         return self.name.lower() == self.original.name.lower()
 
-    def _takes_name_of(self, id: str) -> bool:
+    def _takes_name_of(self, id: VmId) -> bool:
         vm, name = self.census.vms.get(id), self.name.lower()
         if vm is None or vm.name.lower() == name:
             return False
@@ -54,7 +55,7 @@ class Restore(Record):
             return self._keeps_name() or name in vm.former_names
         return name in vm.former_names and self.original.id in vm.ancestors
 
-    def _is_not_followed(self, id: str, name: str) -> bool:
+    def _is_not_followed(self, id: VmId, name: str) -> bool:
         if id != self.original.id or self.census.fate(id, name).state != "deleted":
             return False
         stands_in = self.keeps_identity or self._keeps_name() or self.name.lower() == name.lower()
@@ -62,7 +63,7 @@ class Restore(Record):
 
 
 def notes_on_restore(
-    cluster: ClusterRecords, hooks: Hooks, local: Mapping[str, Vm], restore: Restore
+    cluster: ClusterRecords, hooks: Hooks, local: Mapping[VmId, Vm], restore: Restore
 ) -> list[str]:
     """Return a sentence for each thing that *restore* ends or blocks. *local* has this node's VMs."""
     return [
@@ -73,7 +74,7 @@ def notes_on_restore(
     ]
 
 
-def notes_on_name(away: Mapping[str, AwayVm], name: str, id: str = "") -> list[str]:
+def notes_on_name(away: Mapping[VmId, AwayVm], name: str, id: str = "") -> list[str]:
     """Return a sentence for each VM of another site that the VM *name* keeps from returning."""
     return [
         f"site {vm.site} has a VM {vm.name}, which cannot come here while this one has its name"
@@ -82,7 +83,9 @@ def notes_on_name(away: Mapping[str, AwayVm], name: str, id: str = "") -> list[s
     ]
 
 
-def _firewalls(cluster: ClusterRecords, local: Mapping[str, Vm], restore: Restore) -> Iterator[str]:
+def _firewalls(
+    cluster: ClusterRecords, local: Mapping[VmId, Vm], restore: Restore
+) -> Iterator[str]:
     """Rules do not follow: the restored VM would gain access that nobody has given it."""
     firewalls = {id: record.spec.get("firewall") for id, record in cluster.view(VMS).items()}
     firewalls |= {id: vm.firewall and vm.firewall.model_dump() for id, vm in local.items()}

@@ -16,6 +16,7 @@ from novacron.orchestration.peers import Node
 from novacron.parsing.project_names import short_name
 from novacron.record import Record
 from novacron.tasks.references import as_name, best_matches, is_name, matching_ids
+from novacron.units import VmId
 from novacron.vm.errors import VmUnresponsiveError
 
 LOAD_SECONDS: Final = 3.0
@@ -69,7 +70,7 @@ class VmSearch:
             self._check_all_answered(reference, search)
         return found
 
-    def _on_record(self, reference: str, search: Search) -> dict[str, KnownVm]:
+    def _on_record(self, reference: str, search: Search) -> dict[VmId, KnownVm]:
         """Return the VMs that no node has spoken for: theirs is silent, or has lost them."""
         name, answered = as_name(reference), {self._neighbours.own.id, *search.answered}
         records = self._cluster.view(VMS)
@@ -95,5 +96,5 @@ class VmSearch:
             )
 
 
-def _on_node(id: str, name: str, node: str, node_name: str) -> KnownVm:
+def _on_node(id: VmId, name: str, node: str, node_name: str) -> KnownVm:
     return KnownVm(id, name, (), node, node_name, {})

@@ -14,6 +14,7 @@ from novacron.orchestration.vms.overlays import Overlays
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.devices.cdrom import cdrom_disk, with_iso, without_iso
 from novacron.vm.devices.registry import cdrom_drives
 from novacron.vm.errors import VmNotFoundError
@@ -40,7 +41,7 @@ class ChangeCdromTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     drive: str
     iso: str | None
     """A local image's id, or the hash of one to fetch. None ejects."""

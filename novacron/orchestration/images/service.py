@@ -23,6 +23,7 @@ from novacron.orchestration.peers import Peers
 from novacron.orchestration.watches import watch_events, watch_signal
 from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.events import Event
+from novacron.units import VmId
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -71,7 +72,7 @@ class ClusterImages:
         images, absent = self._inventory.images, set[str | None]()
         if event.kind == "vm":
             # A VM that was taken over cancels the deletion of an image that was released here.
-            if vm := self._inventory.vms.get(event.subject):
+            if vm := self._inventory.vms.get(VmId(event.subject)):
                 absent = {id for id in images_of(vm) if id and id not in images}
         elif image := images.get(event.subject):
             yield image.sha256

@@ -21,6 +21,7 @@ from novacron.orchestration.vms.trash.entries import trash_entries_of_folder
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.orchestration.watches import watch_events
 from novacron.tasks.events import Events
+from novacron.units import VmId
 from novacron.vm.storage.images.names import content_reference
 
 VM: Final = "vm"
@@ -35,7 +36,7 @@ class ReplicaImages(Protocol):
     def vm_ids(self) -> Iterable[str]:
         """Return the ids of the VMs that have a replica here."""
 
-    def needs(self, vm_id: str) -> tuple[str, set[str]]:
+    def needs(self, vm_id: VmId) -> tuple[str, set[str]]:
         """Return the VM's name, and the content references of the images that its replica needs."""
 
 
@@ -124,13 +125,13 @@ class ImageUses:
     def _build_use_record(self, key: str) -> ImageUse | None:
         kind, id, *_ = key.split("/")
         user, ids = "", set[str | None]()
-        if kind == VM and (vm := self._inventory.vms.get(id)):
+        if kind == VM and (vm := self._inventory.vms.get(VmId(id))):
             user, ids = vm.name, images_of(vm)
         elif kind == TRASH and (folder := self._trash.folders.get(id)) and folder.vm:
             entries = ", ".join(entry.id[:8] for entry in trash_entries_of_folder(folder))
             user, ids = f"the trash entry {entries} of {folder.vm.name}", images_of(folder.vm)
         elif kind == REPLICA:
-            name, contents = self._replicas.needs(id)
+            name, contents = self._replicas.needs(VmId(id))
             user = f"the replica of {name}"
             ids = {
                 one.id

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 
 from novacron.orchestration.host.relations import renamed
 from novacron.parsing.project_names import DEFAULT_PROJECT, in_project, project_of
+from novacron.units import VmId
 from novacron.vm.spec import Vm
 
 
@@ -42,7 +43,7 @@ def has_peer_vms(vm: Vm) -> bool:
     return vm.firewall is not None and any(rule.peer_vm for rule in vm.firewall.rules)
 
 
-def without_foreign_peers(vm: Vm, names: Mapping[str, str]) -> Vm:
+def without_foreign_peers(vm: Vm, names: Mapping[VmId, str]) -> Vm:
     """Return *vm* with firewall rules that match no VM outside its project. *names* are by id.
 
     An unknown id is treated like a foreign one, or the result would tell which ids exist.

@@ -21,6 +21,7 @@ from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.live_copies.locks import VmLocks
 from novacron.orchestration.watches import watch_events
 from novacron.pacing.retry import RetryPolicy
+from novacron.units import VmId
 from novacron.vm.errors import VmError
 from novacron.vm.live import disk_stream
 from novacron.vm.live.disk_stream import Copier, Step
@@ -58,7 +59,7 @@ class LiveCopies(ABC):
         self._positions: dict[str, int] = {}
         self._sparse_copies: dict[str, SparseCopy] = {}
         """The copy of each VM's first unfinished disk."""
-        self._problems: dict[str, str] = {}
+        self._problems: dict[VmId, str] = {}
         self._copiers: dict[str, float] = {}
         """The copiers that this run of the node has started, by VM, with their next flush."""
         self._without_copier: set[str] = set()
@@ -68,7 +69,7 @@ class LiveCopies(ABC):
             self._reconcile,
             keys=lambda: {*self._served_vm_ids(), *filter(self._is_restoring, host.inventory.vms)},
             watches=[
-                watch_events(host.events, "vm", lambda event: self._if_new(event.subject)),
+                watch_events(host.events, "vm", lambda event: self._if_new(VmId(event.subject))),
                 watch,
             ],
             workers=UNLIMITED,
@@ -80,7 +81,7 @@ class LiveCopies(ABC):
         """Return whether *vm* has a disk that depends on this kind of origin."""
 
     @abstractmethod
-    def _served_vm_ids(self) -> set[str]:
+    def _served_vm_ids(self) -> set[VmId]:
         """Return the VMs that have something to release."""
 
     @abstractmethod
@@ -92,34 +93,34 @@ class LiveCopies(ABC):
         """Return why the origin of a VM that is served cannot be read at the moment."""
 
     @abstractmethod
-    async def _release(self, id: str) -> None:
+    async def _release(self, id: VmId) -> None:
         """Stop serving a VM that no longer needs its origin, or is gone."""
 
-    async def _confirm(self, id: str) -> None:
+    async def _confirm(self, id: VmId) -> None:
         """Raise VmError unless a disk whose last block has been read may count as copied."""
         return
 
-    def _new_sparse_copy(self, id: str, disk: Disk) -> SparseCopy:
+    def _new_sparse_copy(self, id: VmId, disk: Disk) -> SparseCopy:
         return SparseCopy(self._directory(id), disk)
 
-    async def _take_step(self, id: str, qemu: Monitor, disk: Disk) -> Step:
+    async def _take_step(self, id: VmId, qemu: Monitor, disk: Disk) -> Step:
         copy = self._sparse_copy(id, disk)
         return await disk_stream.advance(qemu, disk, copy, partial(self._confirm, id))
 
     async def _record_copied(self, vm: Vm, disk: Disk) -> Vm:
         return await self._inventory.modify(vm.id, partial(with_disk_copied, disk.id))
 
-    def _is_restoring(self, id: str) -> bool:
+    def _is_restoring(self, id: VmId) -> bool:
         return id in self._inventory.vms and self._is_own(self._inventory.vms[id])
 
-    def _if_new(self, id: str) -> list[str]:
+    def _if_new(self, id: VmId) -> list[str]:
         return [id] if self._is_restoring(id) and id not in self.controller.pending() else []
 
     def progress(self, vm: Vm) -> tuple[int, str]:
         """Return how far the copy of the first unfinished disk has come in bytes, and its problem."""
         return self._positions.get(vm.id, 0), self._problems.get(vm.id, "")
 
-    async def prepare_start(self, id: str) -> Vm:
+    async def prepare_start(self, id: VmId) -> Vm:
         """Make the disks ready for the VM's own QEMU, and return its record. Raises VmError."""
         async with self._locked(id):
             await self._stop_copier(id)
@@ -129,7 +130,7 @@ class LiveCopies(ABC):
             self.controller.enqueue(id)
             return self._inventory.get(id)
 
-    async def _reconcile(self, id: str) -> float | None:
+    async def _reconcile(self, id: VmId) -> float | None:
         try:
             return await self._advance(id)
         finally:
@@ -140,7 +141,7 @@ class LiveCopies(ABC):
         for id in filter(self._is_restoring, self._problems):
             self.waiting.set(1, self._inventory.vms[id].name)
 
-    async def _advance(self, id: str) -> float | None:
+    async def _advance(self, id: VmId) -> float | None:
         async with self._locked(id):
             if self._is_restoring(id):
                 try:
@@ -156,7 +157,7 @@ class LiveCopies(ABC):
                 return None
         return POLL_INTERVAL_SECONDS
 
-    async def _copy(self, id: str) -> bool:
+    async def _copy(self, id: VmId) -> bool:
         """Take a step, and return whether the next is due at once."""
         vm = await self._record_copied_disks(id)
         if not (disks := restoring_disks(vm)):
@@ -183,7 +184,7 @@ class LiveCopies(ABC):
             self._problems.pop(id, None)
         return step.is_driven
 
-    def _sparse_copy(self, id: str, disk: Disk) -> SparseCopy:
+    def _sparse_copy(self, id: VmId, disk: Disk) -> SparseCopy:
         if (copy := self._sparse_copies.get(id)) is None or copy.disk.file != disk.file:
             copy = self._sparse_copies[id] = self._new_sparse_copy(id, disk)
         return copy
@@ -211,13 +212,13 @@ class LiveCopies(ABC):
                 self._copiers[vm.id] = trio.current_time() + FLUSH_INTERVAL_SECONDS
             return await self._take_step(vm.id, monitor, disk)
 
-    async def _stop_copier(self, id: str) -> None:
+    async def _stop_copier(self, id: VmId) -> None:
         self._copiers.pop(id, None)
         if id not in self._without_copier:
             await self._copier(id).stop()
             self._without_copier.add(id)
 
-    async def _record_copied_disks(self, id: str) -> Vm:
+    async def _record_copied_disks(self, id: VmId) -> Vm:
         vm = self._inventory.get(id)
         for disk in restoring_disks(vm):
             if not await disk_stream.is_copied(self._pools, disk):
@@ -233,7 +234,7 @@ class LiveCopies(ABC):
             log.info("%s has copied disk %s", self.noun, disk.name, extra={"vm": vm.name})
         return vm
 
-    async def _end(self, id: str) -> None:
+    async def _end(self, id: VmId) -> None:
         await self._stop_copier(id)
         await self._release(id)
         self._without_copier.discard(id)

@@ -27,6 +27,7 @@ from novacron.orchestration.live_copies import writes
 from novacron.orchestration.live_copies.copies import LiveCopies, with_disk_copied
 from novacron.orchestration.live_copies.links import Links, link_error
 from novacron.orchestration.vms.views import live_import_view
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.live import remote_copy
 from novacron.vm.live.disk_stream import Step
@@ -97,7 +98,7 @@ class ImportCopies(LiveCopies):
         self._boots_until: dict[str, float] = {}
         super().__init__(host, fence, self._links.run)
 
-    async def connect(self, id: str) -> None:
+    async def connect(self, id: VmId) -> None:
         """Open the link of the saved VM *id*, so that its downtime need not. Raises VmError."""
         async with self._locked(id):
             vm = self._inventory.get(id)
@@ -105,14 +106,14 @@ class ImportCopies(LiveCopies):
             self.controller.enqueue(id)
             await self._links.connect(vm, _origin(vm).source)
 
-    async def begin(self, id: str, mark: Mark) -> None:
+    async def begin(self, id: VmId, mark: Mark) -> None:
         """Record the *mark* that has just been taken, and serve the disks. Raises VmError."""
         async with self._locked(id):
             vm = await self._update(id, mark=mark.facts)
             self.controller.enqueue(id)
             await self._links.serve(vm, _origin(vm).source, is_fresh=True)
 
-    async def set_limit(self, id: str, bytes_per_second: int) -> None:
+    async def set_limit(self, id: VmId, bytes_per_second: int) -> None:
         """Change the rate limit of a copy; 0 removes it. Raises VmConflictError if there is none."""
         await self._update(id, limit_bytes_per_second=bytes_per_second)
 
@@ -127,7 +128,7 @@ class ImportCopies(LiveCopies):
         return live_import_view(vm, self._problems.get(vm.id, ""), reached, written_bytes)
 
     async def wait_copied(
-        self, id: str, report: Callable[[responses.LiveImportView], None]
+        self, id: VmId, report: Callable[[responses.LiveImportView], None]
     ) -> None:
         """Call *report* until the copy has ended. A stopped VM is copied only while no task holds it.
 
@@ -138,7 +139,7 @@ class ImportCopies(LiveCopies):
             report(view)
             await trio.sleep(REPORT_INTERVAL_SECONDS)
 
-    async def cancel(self, id: str) -> str:
+    async def cancel(self, id: VmId) -> str:
         """Stop a VM that is about to be deleted, and return what its source lacks. Raises VmError."""
         await self._count_writes(id, record=True)
         await self._power.stop(self._inventory.get(id), force=True, timeout_seconds=0)
@@ -160,7 +161,7 @@ class ImportCopies(LiveCopies):
             filter(None, ("" if origin.trial else writes.describe_writes(origin), note))
         )
 
-    async def _update(self, id: str, **changes: object) -> Vm:
+    async def _update(self, id: VmId, **changes: object) -> Vm:
         def change(vm: Vm) -> Vm:
             return vm.model_copy(update={"importing": _origin(vm).model_copy(update=changes)})
 
@@ -169,7 +170,7 @@ class ImportCopies(LiveCopies):
     def _is_own(self, vm: Vm) -> bool:
         return bool(imported_disks(vm))
 
-    def _served_vm_ids(self) -> set[str]:
+    def _served_vm_ids(self) -> set[VmId]:
         return self._links.vm_ids()
 
     def _update_gauge(self) -> None:
@@ -183,7 +184,7 @@ class ImportCopies(LiveCopies):
                 if not vm.importing.trial and vm.importing.halted != _CANCELLED:
                     _halted.set(1, vm.name)
 
-    async def _follow_link(self, id: str, status: Status) -> None:
+    async def _follow_link(self, id: VmId, status: Status) -> None:
         """React without the VM's lock, which a step may hold while it waits for the source."""
         self.controller.enqueue(id)
         if status.state == "changed":
@@ -196,7 +197,7 @@ class ImportCopies(LiveCopies):
             self._problems[id] = f"cannot read source {source}: {status.why}"
         self._update_gauge()
 
-    async def _halt(self, id: str, why: str) -> None:
+    async def _halt(self, id: VmId, why: str) -> None:
         vm = self._inventory.get(id)
         if self._problems.get(id) != why and not _origin(vm).halted:
             log.error("import halted: %s", why, extra={"vm": vm.name})
@@ -207,11 +208,11 @@ class ImportCopies(LiveCopies):
         finally:
             await self._pause(id)
 
-    async def _pause(self, id: str) -> None:
+    async def _pause(self, id: VmId) -> None:
         if (guest := self._power.state(id).guest) is not None and guest.state == "running":
             await guest.pause()
 
-    async def _copy(self, id: str) -> bool:
+    async def _copy(self, id: VmId) -> bool:
         await self._count_writes(id)
         origin = _origin(self._inventory.get(id))
         if origin.mark is None and self._tasks.busy(id):
@@ -241,10 +242,10 @@ class ImportCopies(LiveCopies):
         status = self._links.status(vm.id)
         return None if status.state == "serving" else link_error(_origin(vm).source, status)
 
-    async def _confirm(self, id: str) -> None:
+    async def _confirm(self, id: VmId) -> None:
         await self._links.confirm(id, _origin(self._inventory.get(id)).source)
 
-    def _new_sparse_copy(self, id: str, disk: Disk) -> SparseCopy:
+    def _new_sparse_copy(self, id: VmId, disk: Disk) -> SparseCopy:
         assert isinstance(disk.restoring, SourceExport)
         copy = RemoteCopy(self._directory(id), disk, disk.restoring)
         if self._power.state(id).has_qemu:
@@ -252,7 +253,7 @@ class ImportCopies(LiveCopies):
             self._boots_until.setdefault(id, trio.current_time() + BOOT_SECONDS)
         return copy
 
-    async def _take_step(self, id: str, qemu: Monitor, disk: Disk) -> Step:
+    async def _take_step(self, id: VmId, qemu: Monitor, disk: Disk) -> Step:
         origin = _origin(self._inventory.get(id))
         if origin.trial:
             self._problems.pop(id, None)
@@ -268,7 +269,7 @@ class ImportCopies(LiveCopies):
             self._problems.pop(id, None)
         return step
 
-    async def _count_writes(self, id: str, *, record: bool = False) -> None:
+    async def _count_writes(self, id: VmId, *, record: bool = False) -> None:
         """Sample the guest's counters, and choose the pace of the copy by them."""
         origin = _origin(self._inventory.get(id))
         before, activity = self._activity.get(id), None
@@ -301,7 +302,7 @@ class ImportCopies(LiveCopies):
             vm.id, lambda vm: with_disk_copied(disk.id, vm).model_copy(update={"importing": None})
         )
 
-    async def _release(self, id: str) -> None:
+    async def _release(self, id: VmId) -> None:
         await self._links.release(id)
         for by_vm in (self._activity, self._writes, self._record_writes_at, self._boots_until):
             by_vm.pop(id, None)

@@ -15,6 +15,7 @@ from typing import Generic, TypeVar
 from pydantic import BaseModel
 
 from novacron.durable import write_atomically
+from novacron.units import VmId
 
 log = logging.getLogger("novacron.vm")
 
@@ -34,7 +35,7 @@ class KeptSecrets(Generic[Secret]):
         self._kind = kind
         self._noun = noun
 
-    def keep(self, vm_id: str, secret: Secret) -> None:
+    def keep(self, vm_id: VmId, secret: Secret) -> None:
         if (directory := _directory()) is None or self.find(vm_id) == secret:
             return
         try:
@@ -42,14 +43,14 @@ class KeptSecrets(Generic[Secret]):
         except OSError as exc:
             log.warning("cannot keep %s for a shutdown of the host: %s", self._noun, exc)
 
-    def find(self, vm_id: str) -> Secret | None:
+    def find(self, vm_id: VmId) -> Secret | None:
         if (directory := _directory()) is not None:
             with contextlib.suppress(OSError, ValueError):
                 stored = (directory / (self._prefix + vm_id)).read_bytes()
                 return self._kind.model_validate_json(stored)
         return None
 
-    def forget(self, vm_id: str) -> None:
+    def forget(self, vm_id: VmId) -> None:
         if (directory := _directory()) is not None:
             with contextlib.suppress(OSError):
                 (directory / (self._prefix + vm_id)).unlink()

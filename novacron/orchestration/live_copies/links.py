@@ -17,6 +17,7 @@ from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.live_copies.host_shutdown import kept_addresses
 from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
+from novacron.units import VmId
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.sources.link import Orders, Status
@@ -36,20 +37,20 @@ class Links:
         hypervisor: Hypervisor,
         fence: Fence,
         find_address: Callable[[str], Awaitable[Address]],
-        on_change: Callable[[str, Status], Awaitable[None]],
+        on_change: Callable[[VmId, Status], Awaitable[None]],
     ) -> None:
         self._directory = hypervisor.directory
         self._fence = fence
         self._find_address = find_address
         self._on_change = on_change
-        self._links: dict[str, LinkProcess] = {}
+        self._links: dict[VmId, LinkProcess] = {}
         self._nursery: trio.Nursery | None = None
         self._is_running = trio.Event()
 
-    def vm_ids(self) -> set[str]:
-        return {*self._links, *kept_addresses.vm_ids()}
+    def vm_ids(self) -> set[VmId]:
+        return {*self._links, *map(VmId, kept_addresses.vm_ids())}
 
-    def status(self, id: str) -> Status:
+    def status(self, id: VmId) -> Status:
         return self._links[id].status if id in self._links else Status()
 
     async def run(self, controller: Controller) -> None:
@@ -87,14 +88,14 @@ class Links:
         if link.status.state != "serving":
             raise link_error(source, link.status)
 
-    async def confirm(self, id: str, source: str) -> None:
+    async def confirm(self, id: VmId, source: str) -> None:
         """Raise VmError unless the source is found unchanged after this call."""
         with stalls.move_on_after(ANSWER_SECONDS):
             if id in self._links and await self._links[id].check():
                 return
         raise link_error(source, self.status(id))
 
-    async def _link(self, id: str, source: str) -> LinkProcess:
+    async def _link(self, id: VmId, source: str) -> LinkProcess:
         """Return a link that runs with the source's present credentials."""
         link = self._links.get(id)
         if link is not None and not link.has_ended and not link.status.is_final:
@@ -115,15 +116,15 @@ class Links:
         self._nursery.start_soon(self._supervise, id, link)
         return link
 
-    async def _supervise(self, id: str, link: LinkProcess) -> None:
+    async def _supervise(self, id: VmId, link: LinkProcess) -> None:
         with contained("run the link to a source", id):
             await link.run(partial(self._on_change, id))
 
-    async def stop(self, id: str) -> None:
+    async def stop(self, id: VmId) -> None:
         if (link := self._links.get(id)) is not None:
             await link.stop()
 
-    async def release(self, id: str) -> None:
+    async def release(self, id: VmId) -> None:
         await self.stop(id)
         self._links.pop(id, None)
         kept_addresses.forget(id)

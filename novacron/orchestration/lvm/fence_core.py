@@ -10,6 +10,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, Literal
 
 from novacron.files.stored import Stored
+from novacron.units import VmId
 from novacron.vm.storage.lvm.service.reservation_messages import (
     HOST_SHIFT,
     NO_RESERVATIONS,
@@ -104,14 +105,14 @@ class Standing(Stored):
     """Whether a registration may be on its way. No lock-out can be trusted meanwhile."""
     epoch: int = 0
     """The last epoch of the cluster state in which it was idle or locked out."""
-    taken: tuple[str, ...] = ()
+    taken: tuple[VmId, ...] = ()
     """The ids of the VMs whose copies must end before it registers."""
     is_off: bool = False
     """Whether an operator has said that the host is off."""
     heeds_notices: bool = False
     """Whether its lock-outs wait for the end of a notice. Those of release 290191266 preempt it."""
 
-    def locking(self, taken: Collection[str], epoch: int) -> Standing:
+    def locking(self, taken: Collection[VmId], epoch: int) -> Standing:
         is_out = self.phase == "out" and self.epoch == epoch
         update = {"phase": "out" if is_out else "locking", "is_registering": False}
         return self.model_copy(update=update | {"taken": tuple(sorted({*self.taken, *taken}))})

@@ -11,6 +11,7 @@ from novacron.cluster.state.store import Delete, Entry, Expect, Put, Revision, S
 from novacron.files.stored import Stored
 from novacron.orchestration.lvm.fence_core import Standing, Turn, VmWriters
 from novacron.orchestration.lvm.metadata_core import LastChange
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.lvm.service.reservation_messages import ArrayView, Unfinished, WriteResult
 
@@ -57,14 +58,14 @@ class Surroundings(Protocol):
     def is_lost(self, node: str) -> bool:
         """Return whether a node has lost its lease, or was removed. It decides no safety."""
 
-    def has_vm(self, id: str) -> bool: ...
+    def has_vm(self, id: VmId) -> bool: ...
 
-    async def has_open_volumes(self, id: str) -> bool:
+    async def has_open_volumes(self, id: VmId) -> bool:
         """Return whether anything on this host may still write to a VM's volumes."""
 
-    async def has_volumes(self, id: str) -> bool: ...
+    async def has_volumes(self, id: VmId) -> bool: ...
 
-    async def why_not_ended(self, taken: Collection[str]) -> str:
+    async def why_not_ended(self, taken: Collection[VmId]) -> str:
         """Return what this host may still write to volumes that have become another's, if anything.
 
         *taken* has the ids of the VMs that are known to be another's.
@@ -100,11 +101,11 @@ class GroupRecords:
     async def last_change(self) -> Seen[LastChange]:
         return await self._read("last-change", LastChange)
 
-    async def writers(self, vm_id: str) -> Seen[VmWriters]:
+    async def writers(self, vm_id: VmId) -> Seen[VmWriters]:
         return await self._read(f"vms/{vm_id}", VmWriters)
 
-    async def all_writers(self) -> dict[str, VmWriters]:
-        return await self._list("vms/", VmWriters)
+    async def all_writers(self) -> dict[VmId, VmWriters]:
+        return {VmId(id): one for id, one in (await self._list("vms/", VmWriters)).items()}
 
     async def _read(self, name: str, kind: type[Value]) -> Seen[Value]:
         key = self._prefix + name

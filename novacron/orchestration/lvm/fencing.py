@@ -26,6 +26,7 @@ from novacron.orchestration.lvm.surroundings import PoolSurroundings
 from novacron.orchestration.peers import Node
 from novacron.orchestration.vms.stalled_guests import PoolGuests
 from novacron.pacing import stalls
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.lvm.group import Group
@@ -44,7 +45,7 @@ RELEASE_SECONDS: Final = 20.0
 
 
 class _HostWriters(Writers):
-    def __init__(self, shared: SharedGroup, vm_id: str) -> None:
+    def __init__(self, shared: SharedGroup, vm_id: VmId) -> None:
         self._own, self._former, self._vm_id = shared.own, shared.former_writers, vm_id
 
     async def fence_other_nodes(self, vm: Vm) -> None:
@@ -109,7 +110,7 @@ class SanFencing:
                 return shared.own.why_not_writable
 
             group.turn = shared.turns.turn
-            group.writers = lambda vm_id: _HostWriters(shared, vm_id)
+            group.writers = lambda vm_id: _HostWriters(shared, VmId(vm_id))
             group.has_left = lambda node: (
                 node in shared.left
                 and (node in self._removed_nodes() or node in self._former_nodes(name))

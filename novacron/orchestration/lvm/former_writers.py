@@ -17,6 +17,7 @@ from novacron.orchestration.lvm.fence_core import VmWriters
 from novacron.orchestration.lvm.fence_state import Seen
 from novacron.orchestration.lvm.lock_outs import LockOuts, TakenVm
 from novacron.orchestration.lvm.registration import Registration
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.storage.writers import FormerHosts, stay_of
 
@@ -32,7 +33,7 @@ class FormerWriters:
         self._lock_outs = lock_outs
         self._lock = trio.Lock()
         self._is_listed = False
-        self.departed: set[str] = set()
+        self.departed: set[VmId] = set()
         """The ids of the VMs that have left, and whose record may still name this host."""
 
     def check(self, *, is_off: bool) -> None:
@@ -46,7 +47,7 @@ class FormerWriters:
         if why := self._own.why_not_writable:
             raise self._own.not_writable_error(why)
 
-    async def note(self, id: str, former: FormerHosts) -> Seen[VmWriters]:
+    async def note(self, id: VmId, former: FormerHosts) -> Seen[VmWriters]:
         """Record who may write, so that the next node knows if this one fails. NovaCronError."""
         lost = [node for node in (former.node, former.owner) if node and self._host.is_lost(node)]
         node = "" if former.has_flushed else former.node
@@ -64,7 +65,7 @@ class FormerWriters:
 
     @contextlib.asynccontextmanager
     async def as_only_writer(
-        self, id: str, generation: int, former: FormerHosts, confirm: Callable[[], None]
+        self, id: VmId, generation: int, former: FormerHosts, confirm: Callable[[], None]
     ) -> AsyncIterator[None]:
         """Enclose the registration of a VM with its new *generation*. Raises NovaCronError."""
         self.check(is_off=former.is_off)
@@ -80,7 +81,7 @@ class FormerWriters:
                 self.departed.add(id)
 
     async def _lock_out(
-        self, id: str, former: FormerHosts, confirm: Callable[[], None]
+        self, id: VmId, former: FormerHosts, confirm: Callable[[], None]
     ) -> set[str]:
         """Return the nodes that were locked out, or whose hosts are off."""
 
@@ -103,7 +104,7 @@ class FormerWriters:
         standing = (await self._records.standing(core.tag_of(node))).value
         return self._own.is_confirmed_off(standing)
 
-    async def _has_withdrawn(self, id: str, node: str) -> bool:
+    async def _has_withdrawn(self, id: VmId, node: str) -> bool:
         if self._host.is_lost(node):
             return False
         standing = (await self._records.standing(core.tag_of(node))).value
@@ -116,7 +117,7 @@ class FormerWriters:
         return False
 
     async def _become_writer(
-        self, id: str, stay: str, ended: Collection[str], confirm: Callable[[], None]
+        self, id: VmId, stay: str, ended: Collection[str], confirm: Callable[[], None]
     ) -> None:
         own = self._own.node
         for _ in range(ATTEMPTS):
@@ -148,7 +149,7 @@ class FormerWriters:
             finally:
                 self.departed.update(() if is_done else [id])
 
-    async def _try_withdraw(self, id: str) -> bool:
+    async def _try_withdraw(self, id: VmId) -> bool:
         seen = await self._records.writers(id)
         if seen.value is None or id in self._own.arriving or self._host.has_vm(id):
             return True

@@ -16,6 +16,7 @@ from novacron.orchestration.lvm.fence_state import Seen, unlock_hint
 from novacron.orchestration.lvm.registration import Registration
 from novacron.pacing import stalls
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 
 log = logging.getLogger("novacron.failover")
@@ -27,7 +28,7 @@ RETRY_SECONDS: Final = 0.1
 
 
 class TakenVm(Record):
-    id: str
+    id: VmId
     is_still_ours: Callable[[], Awaitable[Expect]]
     """Returns a condition that a later takeover makes false, or raises NovaCronError."""
 

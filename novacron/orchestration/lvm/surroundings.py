@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.units import VmId
 from novacron.vm.storage.lvm import index
 from novacron.vm.storage.lvm.group import OWNER_LABEL, Group
 from novacron.vm.storage.lvm.service.messages import GroupDamagedError, Volume
@@ -50,7 +51,7 @@ class PoolSurroundings:
     def has_vm(self, id: str) -> bool:
         return id in self._inventory.vms
 
-    def _is_active(self, id: str) -> bool:
+    def _is_active(self, id: VmId) -> bool:
         """Whether a QEMU or a task has the VM, and so may yet open one of its volumes."""
         return not self._power.state(id).is_stopped or bool(self._tasks.busy(id))
 
@@ -63,7 +64,7 @@ class PoolSurroundings:
         lvs = (await group.index()).lvs
         return {name: lvs.get(name) for name in names}
 
-    async def has_open_volumes(self, id: str) -> bool:
+    async def has_open_volumes(self, id: VmId) -> bool:
         if self._is_active(id):
             return True
         return any(
@@ -88,17 +89,17 @@ class PoolSurroundings:
             return condition.labels is not None and condition.labels.get(OWNER_LABEL) != group.owner
         return labels.get(OWNER_LABEL) != group.owner
 
-    async def why_not_ended(self, taken: Collection[str]) -> str:
+    async def why_not_ended(self, taken: Collection[VmId]) -> str:
         if await self._has_other_owner():
             return "another cluster has taken the pool over"
         for id in taken:
             if self.has_vm(id) or self._is_active(id):
                 return self._waiting_for(id)
-        in_use = set[str]()
+        in_use = set[VmId]()
         for lv in (await self._open_volumes()).values():
             if lv is None or self._is_given_up(lv):
                 return "it still has a volume open that another node has deleted"
-            if id := index.vm_of(lv):
+            if id := VmId(index.vm_of(lv)):
                 in_use.add(id)
             elif lv.wiper is None and not _is_harmless(index.name_of(lv)):
                 return f"it waits for the end of its own write to {index.name_of(lv) or lv.name}"
@@ -107,11 +108,11 @@ class PoolSurroundings:
                 return self._waiting_for(id)
         return ""
 
-    def _waiting_for(self, id: str) -> str:
+    def _waiting_for(self, id: VmId) -> str:
         name = vm.name if (vm := self._inventory.vms.get(id)) else id[:8]
         return f"it waits for the end of its copy of VM {name}, which another node has taken over"
 
-    async def _has_left(self, id: str) -> bool:
+    async def _has_left(self, id: VmId) -> bool:
         """A cluster state that was lost has forgotten its takeovers. The pool's records have not."""
         if (vm := self._inventory.vms.get(id)) is None:
             return True

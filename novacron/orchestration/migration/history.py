@@ -29,6 +29,7 @@ from novacron.orchestration.migration.messages import MigrationRef
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers, PeerStartingError, UnknownRequestError
 from novacron.orchestration.vms.replica_status import ReplicaState, ReplicationStatus
+from novacron.units import VmId
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.qemu import console_log
 from novacron.vm.qemu.guest import Guest
@@ -111,7 +112,7 @@ class VmHistoryTransfer:
         host.inventory.observers.append(self._forget_departed_replica)
 
     def _collect_history(
-        self, id: str, guest: Guest | None, counters: dict[str, float]
+        self, id: VmId, guest: Guest | None, counters: dict[str, float]
     ) -> VmHistory:
         state = self._power.state(id)
         return VmHistory(
@@ -229,7 +230,7 @@ class VmHistoryTransfer:
             )
         return Empty()
 
-    def _apply_history(self, id: str, history: VmHistory, guest: Guest | None) -> None:
+    def _apply_history(self, id: VmId, history: VmHistory, guest: Guest | None) -> None:
         """Adopt a migrated VM's restart count, last exit, uptime, addresses and counters."""
         self._power.inherit_history(id, history.restarts, history.last_exit, history.crashed_at)
         if guest is not None and history.started_at is not None:
@@ -298,7 +299,7 @@ def _qemu_pid_and_start_time(guest: Guest | None) -> tuple[int, int] | None:
     return (guest.process.pid, guest.process.started) if guest is not None else None
 
 
-def _read_stored_vm_histories(paths: Iterable[tuple[str, Path]]) -> dict[str, _StoredHistory]:
+def _read_stored_vm_histories(paths: Iterable[tuple[VmId, Path]]) -> dict[VmId, _StoredHistory]:
     found = {}
     for id, path in paths:
         # A restart of the VM deletes the file, and a power cut may have emptied it.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
+from novacron.units import VmId
 
 # The services of a migration's memory streams; each is followed by a dot and the migration's id.
 PAGE_LANES = "vm.pages"
@@ -37,7 +38,7 @@ class OfferResponse(PeerMessage):
 
 class MigrationRef(PeerMessage):
     move: str
-    id: str
+    id: VmId
 
 
 class PrepareRequest(MigrationRef):

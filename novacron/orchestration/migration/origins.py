@@ -10,6 +10,7 @@ from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.records import Arrive
 from novacron.orchestration.peers import Peers
+from novacron.units import VmId
 from novacron.vm.spec import Vm, next_generation
 
 
@@ -32,7 +33,7 @@ class Origin:
     def caller(self) -> str:
         return f"node:{self.node}"
 
-    def receipt(self, move: str, vm_id: str) -> str:
+    def receipt(self, move: str, vm_id: VmId) -> str:
         return move
 
     def mapping(self, offer: Offer) -> StorageMapping:

@@ -9,6 +9,7 @@ from pydantic import Field
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.spec import Move
 
 
@@ -50,7 +51,7 @@ class Migrate(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     node: str
     node_name: str
     drained: bool = False
@@ -63,7 +64,7 @@ class Migrate(TaskArguments):
 
 class Stay(UndoStep):
     KIND = "stay"
-    id: str
+    id: VmId
     move: Move
     stopped: bool
     """Whether the VM's QEMU, if any, was started only to serve its disks."""
@@ -90,7 +91,7 @@ class Settle(TaskArguments):
             despite_rollback=True,
         ),
     )
-    id: str
+    id: VmId
     stopped: bool
 
 
@@ -140,7 +141,7 @@ class ArriveFromSite(Arrive):
 
 class EndArrival(UndoStep):
     KIND = "end_arrival"
-    id: str
+    id: VmId
     move: str
     running: bool
     claims: bool = False

@@ -20,6 +20,7 @@ from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.records import SiteTarget
 from novacron.orchestration.migration.shared_storage import SharedStorage
 from novacron.orchestration.peers import Node, Peers
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu.guest import Guest
@@ -50,10 +51,10 @@ class Route(Protocol):
     ) -> None:
         """Called once the disks are in sync, while the guest still runs."""
 
-    async def call_off(self, vm_id: str, move: Move) -> None:
+    async def call_off(self, vm_id: VmId, move: Move) -> None:
         """End a migration that has not handed the VM over. Raises NovaCronError."""
 
-    async def has_taken(self, vm_id: str, move: Move) -> bool:
+    async def has_taken(self, vm_id: VmId, move: Move) -> bool:
         """Return whether the VM was taken over; if not, it never is. Raises NovaCronError."""
 
 
@@ -61,10 +62,10 @@ class SiteRoute(Route, Protocol):
     def warning(self, vm: Vm) -> str:
         """Return which of the copies and backups of *vm* end when it leaves, or an empty string."""
 
-    async def record_departure(self, vm_id: str, move: Move) -> None:
+    async def record_departure(self, vm_id: VmId, move: Move) -> None:
         """Record that the other site runs the VM, which sends it to the trash here."""
 
-    async def reclaim(self, vm_id: str, move: Move) -> bool:
+    async def reclaim(self, vm_id: VmId, move: Move) -> bool:
         """Keep a VM without the other site's answer. Return whether it may run here."""
 
 
@@ -99,10 +100,10 @@ class ClusterRoute:
     ) -> None:
         await self._bitmaps.send(offer.machine, guest, move, mirrors, is_live=offer.running)
 
-    async def call_off(self, vm_id: str, move: Move) -> None:
+    async def call_off(self, vm_id: VmId, move: Move) -> None:
         await self.has_taken(vm_id, move)
 
-    async def has_taken(self, vm_id: str, move: Move) -> bool:
+    async def has_taken(self, vm_id: VmId, move: Move) -> bool:
         request = MigrationRef(move=move.id, id=vm_id)
         return (await WITHDRAW.call(self.peers, move.node, request)).taken
 

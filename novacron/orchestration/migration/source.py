@@ -31,6 +31,7 @@ from novacron.orchestration.peers import Node
 from novacron.orchestration.storage.wiring import StorageServices
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.queue import Task
+from novacron.units import VmId
 from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.spec import Vm
 
@@ -162,7 +163,7 @@ class MigrationSource:
                     raise
                 retries -= 1
 
-    async def find_steady_vm(self, id: str) -> Vm:
+    async def find_steady_vm(self, id: VmId) -> Vm:
         """Wait out the tasks of a site's round or a backup, which freeze the guest and merge files."""
         await self._claims.wait_turn(Use.MOVE, self._inventory.get(id).id)
         return self._inventory.get(id)

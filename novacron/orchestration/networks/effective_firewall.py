@@ -15,6 +15,7 @@ from novacron.orchestration.networks.ledger import WILDCARDS, port_label
 from novacron.orchestration.networks.records import GuestNetwork, NicRecord, NodeRecord
 from novacron.orchestration.networks.vm_filters import VmFilter
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.networks.description import Policy, Rule
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Publish
 
@@ -56,7 +57,7 @@ class Directory:
         networks: Mapping[str, GuestNetwork],
         reservations: Mapping[str, NicRecord],
         nodes: Iterable[NodeRecord],
-        vms: Mapping[str, VmFilter],
+        vms: Mapping[VmId, VmFilter],
     ) -> None:
         self.networks = networks
         self.reservations = reservations

@@ -6,12 +6,13 @@ from collections.abc import Callable, Mapping
 
 from novacron.orchestration.identity.core import Census, Fate
 from novacron.parsing.project_names import project_of
+from novacron.units import VmId
 from novacron.vm.spec import Firewall, Vm
 
 
 def name_peers(
-    vm: Vm, census: Census, attached: Mapping[str, str], shows_vm: Callable[[str], bool]
-) -> tuple[dict[str, str], list[str]]:
+    vm: Vm, census: Census, attached: Mapping[VmId, str], shows_vm: Callable[[str], bool]
+) -> tuple[dict[VmId, str], list[str]]:
     """Return the text for each peer of *vm* by id, and notes on the rules that match nothing.
 
     *attached* has the names, by id, of the local VMs and of all with a NIC in a guest network.

@@ -15,6 +15,7 @@ from novacron.orchestration.networks.effective_firewall import (
 from novacron.orchestration.networks.firewall_rules import format_published, format_traffic, rule_id
 from novacron.orchestration.networks.host_description import describe_ports
 from novacron.parsing.project_names import name_for
+from novacron.units import VmId
 from novacron.vm.networks.description import Policy, Port, PrivateNetwork, Rule
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.networks.implied_rules import (
@@ -24,7 +25,7 @@ from novacron.vm.networks.implied_rules import (
     has_firewall,
 )
 from novacron.vm.networks.trunks import format_trunk
-from novacron.vm.spec import Firewall, FirewallRule, Nic, Vm
+from novacron.vm.spec import NO_VM_ID, Firewall, FirewallRule, Nic, Vm
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -35,7 +36,7 @@ _Ports = Sequence[tuple[Nic, Port, PrivateNetwork | None]]
 
 
 def firewall_view(
-    vm: Vm, directory: Directory, vm_names: Mapping[str, str]
+    vm: Vm, directory: Directory, vm_names: Mapping[VmId, str]
 ) -> responses.VmFirewall:
     """Return the response of the firewall's operations. *vm_names* are by id."""
     firewall = vm.firewall or Firewall()
@@ -128,7 +129,7 @@ def _implied_lines(ports: _Ports, nics: Sequence[Nic]) -> Iterator[Line]:
 
 
 def _rule_line(
-    effective: EffectiveRule, vm_name: str, nics: Sequence[Nic], vm_names: Mapping[str, str]
+    effective: EffectiveRule, vm_name: str, nics: Sequence[Nic], vm_names: Mapping[VmId, str]
 ) -> Line:
     rule, source = effective.rule, effective.source
     traffic = format_traffic(FirewallRule(protocol=rule.protocol, ports=rule.ports))
@@ -162,7 +163,7 @@ def _format_subnet(subnet: str) -> str:
     return subnet.removesuffix("/128" if ":" in subnet else "/32")
 
 
-def _format_peer(rule: FirewallRule, vm_names: Mapping[str, str]) -> str | None:
+def _format_peer(rule: FirewallRule, vm_names: Mapping[VmId, str]) -> str | None:
     if rule.peer_vm is not None:
         return vm_names.get(rule.peer_vm, f"{rule.peer_vm_name} (gone)")
     if rule.peer_network is not None:
@@ -184,7 +185,7 @@ def _notes_on_networks(nics: Iterable[Nic], directory: Directory) -> Iterator[st
 
 
 def _notes_on_rules(
-    firewall: Firewall, nics: Sequence[Nic], directory: Directory, vm_names: Mapping[str, str]
+    firewall: Firewall, nics: Sequence[Nic], directory: Directory, vm_names: Mapping[VmId, str]
 ) -> Iterator[str]:
     """Yield where a rule does less than it seems to."""
     published = [port for nic in nics for port in nic.publish]
@@ -198,9 +199,9 @@ def _notes_on_rules(
             for port in published:
                 if (rule.protocol, rule.ports) == (port.protocol, (port.host_port,) * 2):
                     yield f"rule {number} does not match the published port {port.host_port}: rules name the guest's port, {format_published(port)}"
-        peer = directory.vms.get(rule.peer_vm or "") if rule.action == "deny" else None
+        peer = directory.vms.get(rule.peer_vm or NO_VM_ID) if rule.action == "deny" else None
         for nic in peer.nics if peer else ():
-            name = vm_names.get(rule.peer_vm or "", "its peer")
+            name = vm_names.get(rule.peer_vm or NO_VM_ID, "its peer")
             if nic.kind == "user":
                 yield f"{name} is not recognised on its user NIC, where it has its host's address"
             elif not (nic.network and nic.anti_spoofing):

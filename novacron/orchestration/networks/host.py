@@ -31,6 +31,7 @@ from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.underlay import why_versions_clash
 from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.peers import Node, Peers
+from novacron.units import VmId
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.networks.description import overlay_mtu
 from novacron.vm.networks.host_service import NetworkService
@@ -166,7 +167,7 @@ class HostNetworks:
         self._is_stale = True
         self._wakeup.set()
 
-    def _note_listed_vm(self, id: str) -> None:
+    def _note_listed_vm(self, id: VmId) -> None:
         if self._vm_filters.has_changed(id):
             self._note_change()
 

@@ -28,6 +28,7 @@ from novacron.orchestration.networks.records import (
 )
 from novacron.orchestration.networks.vm_filters import VmFilter
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.networks.description import (
     Checkpoint,
     Forward,
@@ -62,7 +63,7 @@ def describe_host(
     address: str | None,
     *,
     nodes: Iterable[NodeRecord] = (),
-    vms: Mapping[str, VmFilter] | None = None,
+    vms: Mapping[VmId, VmFilter] | None = None,
 ) -> Described:
     """Describe the host at the tunnel *address*, which serves the networks named in *gateways*.
 

@@ -10,6 +10,7 @@ import trio
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import VmPower
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Firewall, Nic, Vm
@@ -53,7 +54,7 @@ class LocalNics:
         self._hypervisor = hypervisor
         self._power = power
         self._opening: dict[str, _Opening] = {}
-        self._running: dict[str, _Running] = {}
+        self._running: dict[VmId, _Running] = {}
 
     def add_opening(self, vm: Vm, nic: Nic) -> None:
         """List *nic* although no record may have it yet, as when its VM arrives by migration."""

@@ -31,6 +31,7 @@ from novacron.orchestration.networks.records import NETWORKS, NICS, NicRecord
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.queue import Tasks
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Nic, Vm
 
@@ -50,7 +51,7 @@ class NicPublisher:
         self._ledger = ledger
         self._inventory = inventory
         self._tasks = tasks
-        self.local: dict[str, set[str]] = {}
+        self.local: dict[str, set[VmId]] = {}
         """The ids of the local VMs by MAC, in lower case."""
         self._holds: Counter[str] = Counter()
         self._promised: dict[str, float] = {}
@@ -168,7 +169,7 @@ class NicPublisher:
         if mac in self.local or (record is not None and self._maintains(record)):
             yield mac
 
-    def _on_catalog_change(self, vm_id: str) -> Iterator[str]:
+    def _on_catalog_change(self, vm_id: VmId) -> Iterator[str]:
         yield from self._waiting
         if vm_id not in self._topology.vms:
             yield from (mac for mac, one in self._topology.nics.items() if one.vm_id == vm_id)

@@ -27,6 +27,7 @@ from novacron.parsing.project_names import full_name, project_of
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.cloud_init.network_config import network_config
 from novacron.vm.cloud_init.seed import overwrite_open_seed
 from novacron.vm.devices.boot_order import boot_name
@@ -61,7 +62,7 @@ class AddNicTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     nic: JsonObject
     """The fields of a NewNic."""
     managed_by: Annotated[str | None, OMITTED_IF_EMPTY] = None
@@ -87,19 +88,19 @@ class RemoveNicTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     nic: Nic
 
 
 class UndoAddNic(UndoStep):
     KIND = "remove_nic"
-    id: str
+    id: VmId
     nic: Nic
 
 
 class UndoUnplugNic(UndoStep):
     KIND = "plug_nic"
-    id: str
+    id: VmId
     nic: str
 
 
@@ -113,7 +114,7 @@ class Nics:
         topology: NetworkTopology,
         reservations: NicReservations,
         settings: PortSettings,
-        view: Callable[[str], Awaitable[responses.Vm]],
+        view: Callable[[VmId], Awaitable[responses.Vm]],
     ) -> None:
         self._inventory = host.inventory
         self._pools = host.pools

@@ -10,18 +10,19 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.identity.census import take_census
 from novacron.orchestration.identity.core import Census, ancestors_of
 from novacron.orchestration.peers import Node
+from novacron.units import VmId
 from novacron.vm.spec import Vm
 
 
 class _Descendants:
     def __init__(self) -> None:
-        self._ancestors: dict[str, tuple[str, ...]] = {}
-        self._by_ancestor: dict[str, set[str]] = {}
+        self._ancestors: dict[VmId, tuple[str, ...]] = {}
+        self._by_ancestor: dict[str, set[VmId]] = {}
 
-    def of(self, ids: Iterable[str]) -> set[str]:
+    def of(self, ids: Iterable[str]) -> set[VmId]:
         return {one for id in ids for one in self._by_ancestor.get(id, ())}
 
-    def update(self, id: str, ancestors: Collection[str]) -> None:
+    def update(self, id: VmId, ancestors: Collection[str]) -> None:
         for ancestor in self._ancestors.pop(id, ()):
             self._by_ancestor[ancestor].remove(id)
             if not self._by_ancestor[ancestor]:
@@ -40,7 +41,7 @@ class PeerCensus:
             self._update_local(None, vm)
         inventory.observers.append(self._update_local)
 
-    def take(self, own: Node, peers: set[str]) -> Census:
+    def take(self, own: Node, peers: set[VmId]) -> Census:
         """Return a census of *peers* and the VMs restored from them, which decide their fates."""
         records, local = self._cluster.view(VMS), self._inventory.vms
         if self._cluster.renew_subscription(VMS, self._update_listed):
@@ -61,7 +62,7 @@ class PeerCensus:
         elif before is not None:
             self._local.update(before.id, ())
 
-    def _update_listed(self, id: str) -> None:
+    def _update_listed(self, id: VmId) -> None:
         record = self._cluster.view(VMS).get(id)
         spec = {} if record is None else record.spec
         ancestors = ancestors_of(id, spec.get("ancestors", {}), spec.get("instance_id"))

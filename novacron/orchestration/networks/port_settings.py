@@ -11,6 +11,7 @@ from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.host.record_size import check_record_growth
 from novacron.tasks import conditions
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.spec import Vm
 
@@ -30,7 +31,7 @@ class PortSettings:
         self._fence = fence
         self._sync = sync
 
-    async def change(self, id: str, change: Callable[[Vm], Vm]) -> Vm:
+    async def change(self, id: VmId, change: Callable[[Vm], Vm]) -> Vm:
         """Apply *change* to a VM's spec, its ports and its fail-over record. Raises VmError."""
 
         def unless_busy(vm: Vm) -> Vm:

@@ -8,6 +8,7 @@ from pydantic import Field
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
 from novacron.files.stored import OMITTED_IF_EMPTY
+from novacron.units import VmId
 from novacron.vm.spec import Publish
 
 
@@ -41,7 +42,7 @@ class GuestNetwork(SharedRecord):
 class NicRecord(SharedRecord):
     """The reservation of a NIC's MAC, addresses and published ports. The key is its MAC."""
 
-    vm_id: str
+    vm_id: VmId
     vm_name: str
     network: str | None = None
     """None for a NIC on a host bridge, which reserves only its MAC."""

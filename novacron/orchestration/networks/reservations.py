@@ -48,6 +48,7 @@ from novacron.orchestration.vms.blueprint import new_mac, with_published_ports
 from novacron.parsing.project_names import project_of
 from novacron.record import Record
 from novacron.tasks.queue import Tasks
+from novacron.units import VmId
 from novacron.vm.devices.pci import NIC_SLOTS
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.description import MAX_DEFAULT_QUEUES
@@ -103,7 +104,7 @@ class NicReservations:
             await self._topology.cluster.load()
         return self._topology.shared_with(project)
 
-    async def peer_names(self) -> Mapping[str, str]:
+    async def peer_names(self) -> Mapping[VmId, str]:
         with trio.move_on_after(LOAD_SECONDS):
             await self._topology.cluster.load()
         names = {nic.vm_id: nic.vm_name for nic in self._topology.nics.values()}
@@ -257,7 +258,7 @@ class NicReservations:
             lambda old: old.vm_id == vm.id and (old.node == own_id or old.generation < generation),
         )
 
-    async def release_forgotten(self, vm_id: str) -> None:
+    async def release_forgotten(self, vm_id: VmId) -> None:
         """Release the NICs of a VM that an operator has declared lost."""
         macs = [mac for mac, one in self._topology.nics.items() if one.vm_id == vm_id]
         await self.publisher.release(macs, lambda old: old.vm_id == vm_id)

@@ -20,6 +20,7 @@ from novacron.orchestration.networks.records import (
 )
 from novacron.orchestration.projects.records import PROJECTS, or_default
 from novacron.parsing.project_names import project_of
+from novacron.units import VmId
 from novacron.vm.errors import VmNotFoundError
 
 
@@ -42,7 +43,7 @@ class NetworkTopology:
         return self.cluster.view(CLAIMS)
 
     @property
-    def vms(self) -> Mapping[str, VmRecord]:
+    def vms(self) -> Mapping[VmId, VmRecord]:
         return self.cluster.view(VMS)
 
     @property

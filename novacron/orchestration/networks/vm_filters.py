@@ -15,6 +15,7 @@ from pydantic import ValidationError
 from novacron.files.stored import Stored
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.topology import NetworkTopology
+from novacron.units import VmId
 from novacron.vm.spec import Firewall, Nic
 
 
@@ -29,9 +30,9 @@ class VmFilters:
     def __init__(self, topology: NetworkTopology, inventory: Inventory) -> None:
         self._topology = topology
         self._inventory = inventory
-        self._parsed: dict[str, tuple[dict[str, Any], VmFilter | None]] = {}
+        self._parsed: dict[VmId, tuple[dict[str, Any], VmFilter | None]] = {}
 
-    def all(self) -> dict[str, VmFilter]:
+    def all(self) -> dict[VmId, VmFilter]:
         """Return them by the VM's id. This node's own VMs are ahead of the catalog."""
         self._parsed = {id: self._parse(id) for id in self._topology.vms}
         listed = {id: parsed for id, (_, parsed) in self._parsed.items() if parsed is not None}
@@ -40,7 +41,7 @@ class VmFilters:
             for id, vm in self._inventory.vms.items()
         }
 
-    def of(self, ids: Iterable[str]) -> dict[str, VmFilter]:
+    def of(self, ids: Iterable[VmId]) -> dict[VmId, VmFilter]:
         """Return what :meth:`all` has of these VMs."""
         found = {}
         for id in ids:
@@ -50,21 +51,21 @@ class VmFilters:
                 found[id] = listed
         return found
 
-    def listed(self, id: str) -> VmFilter | None:
+    def listed(self, id: VmId) -> VmFilter | None:
         """Return what the other nodes know of a VM."""
         return self._parse(id)[1]
 
-    def has_changed(self, id: str) -> bool:
+    def has_changed(self, id: VmId) -> bool:
         """Return whether the catalog's record of a VM differs from the one that :meth:`all` read."""
         return self._fields(id) != (self._parsed[id][0] if id in self._parsed else {})
 
-    def _fields(self, id: str) -> dict[str, Any]:
+    def _fields(self, id: VmId) -> dict[str, Any]:
         record = self._topology.vms.get(id)
         if record is None or all(nic.get("kind") == "user" for nic in record.spec.get("nics", ())):
             return {}
         return {name: record.spec.get(name) for name in VmFilter.model_fields}
 
-    def _parse(self, id: str) -> tuple[dict[str, Any], VmFilter | None]:
+    def _parse(self, id: VmId) -> tuple[dict[str, Any], VmFilter | None]:
         if id in self._parsed and not self.has_changed(id):
             return self._parsed[id]
         fields = self._fields(id)

@@ -10,6 +10,7 @@ from pydantic import BeforeValidator, Field
 
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.security import Role
+from novacron.units import VmId
 
 
 def _named_vms(listed: object) -> object:
@@ -77,10 +78,10 @@ class HostReport(PeerMessage):
     vms: ListedVms | None = None
     changed: ListedVms | None = None
     """With :attr:`removed`, replaces :attr:`vms`: the changes since the caller's version."""
-    removed: tuple[str, ...] | None = None
+    removed: tuple[VmId, ...] | None = None
     version: ListVersion | None = None
     of_projects: ListedVms | None = None
-    reserving: str | None = None
+    reserving: VmId | None = None
     """Id of the VM that is reserving the searched name."""
     about: tuple[Hearsay, ...] | None = None
 

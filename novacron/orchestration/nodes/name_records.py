@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.units import VmId
 
 
 class Holder(SharedRecord):
@@ -14,7 +15,7 @@ class Holder(SharedRecord):
 
 
 class VmName(SharedRecord):
-    vms: dict[str, Holder]
+    vms: dict[VmId, Holder]
     """By VM id. Several entries are duplicates from an earlier release or a loss of quorum."""
 
 

@@ -31,6 +31,7 @@ from novacron.orchestration.peers import Node, Peers
 from novacron.parsing.project_names import short_name
 from novacron.record import Record
 from novacron.tasks.references import as_name
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.spec import Vm
 
@@ -49,7 +50,7 @@ MAX_DELETED_VMS: Final = 10_000
 class _Claim(Record):
     """A claim to a name by a VM on another node."""
 
-    vm_id: str
+    vm_id: VmId
     node: Node
     state: Literal["exists", "reserving", "silent", "missing"]
     """silent: the node is unreachable. missing: the node lost the record; the VM is recoverable."""
@@ -77,7 +78,7 @@ class VmNameRegistry:
         nodes may have the same VM on record, and would overwrite each other forever."""
         self._released: set[tuple[str, str]] = set()
         """Node and VM ids of names released here that the node's last report still shows."""
-        self._missing: set[str] = set()
+        self._missing: set[VmId] = set()
         """Ids of the VMs that are in the catalog, but not on their node."""
         self._listed: dict[str, str] = {}
         """The names of the catalog's VMs by id, since a record that is deleted takes its own along."""
@@ -95,7 +96,7 @@ class VmNameRegistry:
         )
         inventory.observers.append(self._reconcile_on_name_change)
 
-    async def check(self, name: str, vm_id: str) -> None:
+    async def check(self, name: str, vm_id: VmId) -> None:
         """Raise VmConflictError if a VM on another node has this name."""
         for claim in (
             await self._query_claims(name, self._cached_entry(name))
@@ -105,7 +106,7 @@ class VmNameRegistry:
             if claim.state != "reserving":
                 raise _name_taken_error(name, claim)
 
-    async def reserve(self, name: str, vm_id: str) -> None:
+    async def reserve(self, name: str, vm_id: VmId) -> None:
         """Reserve a VM name cluster-wide. Raises VmConflictError if it is taken."""
         if self._has_quorum():
             try:
@@ -117,7 +118,7 @@ class VmNameRegistry:
                 log.warning("checking the VM name without a quorum: %s", exc, extra={"vm": name})
         await self._negotiate_name(name, vm_id)
 
-    async def _commit_name(self, name: str, vm_id: str) -> bool:
+    async def _commit_name(self, name: str, vm_id: VmId) -> bool:
         """Reserve a VM name in the cluster state. Return False if the record keeps changing."""
         collections, key = await self._cluster.start(), name.lower()
         own = VM_NAMES.put(key, VmName(vms={vm_id: self._own}))
@@ -134,7 +135,7 @@ class VmNameRegistry:
             record, revision = await collections.read(VM_NAMES, key, within=RESERVE_SECONDS)
         return False
 
-    async def _negotiate_name(self, name: str, vm_id: str) -> None:
+    async def _negotiate_name(self, name: str, vm_id: VmId) -> None:
         """Reserve a VM name by querying the peers; in a race the higher VM id yields to the lower."""
         deadline = trio.current_time() + RESERVE_SECONDS
         while claims := await self._query_claims(name, self._cached_entry(name)):
@@ -224,10 +225,10 @@ class VmNameRegistry:
             return ""
         if (record := self._cached_entry(as_name(reference))) is not None:
             return next(iter(record.vms.values())).node if len(record.vms) == 1 else ""
-        listed = self._cluster.view(VMS).get(short_name(reference))
+        listed = self._cluster.view(VMS).get(VmId(short_name(reference)))
         return "" if listed is None else listed.node
 
-    def still_has_name(self, silent: Neighbour, vm_id: str, name: str) -> bool:
+    def still_has_name(self, silent: Neighbour, vm_id: VmId, name: str) -> bool:
         """Return whether a VM in an unreachable node's last report still holds its name.
 
         The VM may since have failed over and been deleted, or its name been released.
@@ -238,7 +239,7 @@ class VmNameRegistry:
             return holder is not None and self._holds_name(vm_id, holder)
         return (silent.node.id, vm_id) not in self._released
 
-    def _holds_name(self, vm_id: str, holder: Holder) -> bool:
+    def _holds_name(self, vm_id: VmId, holder: Holder) -> bool:
         """Return whether an entry keeps its name without confirmation from its node.
 
         A VM missing from the catalog no longer exists, unless its node is just slow to publish it.
@@ -260,7 +261,7 @@ class VmNameRegistry:
                     found.add(vm["id"])
         return {id for id in found if id not in self._inventory.vms}
 
-    def _claims_of_recoverable_vms(self, name: str) -> dict[str, _Claim]:
+    def _claims_of_recoverable_vms(self, name: str) -> dict[VmId, _Claim]:
         """Return the claims to *name* by VMs that the catalog lists but their node has lost."""
         records = self._cluster.view(VMS)
         return {
@@ -344,7 +345,7 @@ class VmNameRegistry:
         known = self._cached_entry(key)
         return [key] if key in self._arrived or self._desired_entry(key, known) != known else []
 
-    def _track_missing_vm(self, vm_id: str) -> tuple[()]:
+    def _track_missing_vm(self, vm_id: VmId) -> tuple[()]:
         """Update the set of VMs that the catalog lists but their node has no record of."""
         record = self._cluster.view(VMS).get(vm_id)
         if record is not None and record.missing:
@@ -354,7 +355,7 @@ class VmNameRegistry:
         self._track_deletion(vm_id)
         return ()
 
-    def _track_deletion(self, vm_id: str) -> None:
+    def _track_deletion(self, vm_id: VmId) -> None:
         if (record := self._cluster.view(VMS).get(vm_id)) is not None:
             self._listed[vm_id] = record.name
             self._deleted.pop(vm_id, None)
@@ -381,7 +382,7 @@ def _is_here(vm: Vm) -> bool:
     return not vm.is_arriving
 
 
-def _name_record_with_holders(old: VmName | None, vms: dict[str, Holder]) -> VmName | None:
+def _name_record_with_holders(old: VmName | None, vms: dict[VmId, Holder]) -> VmName | None:
     """Return a VM name's record with the given VMs holding the name; None if none do."""
     if not vms:
         return None

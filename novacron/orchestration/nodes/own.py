@@ -28,6 +28,7 @@ from novacron.orchestration.nodes.status import (
 from novacron.orchestration.nodes.vm_list import VmList
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.vms.service import VmService
+from novacron.units import VmId
 from novacron.vm.devices.registry import installed_packages
 from novacron.vm.storage.pool import Pool, Space
 from novacron.vm.versions import SPEC_VERSION
@@ -118,13 +119,14 @@ class OwnHost:
 
     def _changes_since(
         self, number: int
-    ) -> tuple[Sequence[responses.VmSummary], tuple[str, ...]] | None:
+    ) -> tuple[Sequence[responses.VmSummary], tuple[VmId, ...]] | None:
         """Return the VMs changed and the ids removed since version *number*; None if unknown."""
         if self._events.lost(number - 1):
             return None
-        ids: set[str] = set()
+        ids: set[VmId] = set()
         for event in self._events.since(number - 1, "vm,task", None):
-            ids.update([event.subject] if event.kind == "vm" else self._tasks.holds(event.subject))
+            held = [event.subject] if event.kind == "vm" else self._tasks.holds(event.subject)
+            ids.update(map(VmId, held))
         vms = self._inventory.vms
         changed = self._vm_service.summarize(vms[id] for id in ids if id in vms)
         return changed, tuple(id for id in ids if id not in vms)

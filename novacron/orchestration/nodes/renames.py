@@ -11,6 +11,7 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.vm_list import VmList
 from novacron.pacing.retry import RetryPolicy, seconds_to_tick
+from novacron.units import VmId
 
 POLL_INTERVAL_SECONDS = 2.0
 RETRY_DELAY_SECONDS = 60.0
@@ -22,7 +23,7 @@ def follow_renames(
     """Return the controller that updates affinity rules, using only cached reports."""
 
     lists: list[VmList] = []
-    names: dict[str, str] = {}
+    names: dict[VmId, str] = {}
 
     async def refresh_references(key: str) -> float:
         nonlocal lists, names

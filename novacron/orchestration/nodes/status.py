@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from novacron.component import JsonObject
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.versions import FIRST_SPEC_VERSION
 
 MAX_REPORTED_VM_LOADS: Final = 16
@@ -100,7 +101,7 @@ class HostStatus(Record):
     """For each name in ``vm.pci_devices``, the usable devices that no VM has."""
     load: ReportedLoad | None = None
     """None if the node has no recent measurement."""
-    vm_loads: Mapping[str, Sequence[float]] = {}
+    vm_loads: Mapping[VmId, Sequence[float]] = {}
     """The fields of each running VM's predicted load, by id. Other nodes get only the busiest."""
 
     @property

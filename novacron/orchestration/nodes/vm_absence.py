@@ -19,6 +19,7 @@ from novacron.orchestration.catalog.records import VMS
 from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.project_names import short_name
 from novacron.tasks.references import ID_LENGTH, as_name, is_name, is_within, may_be_id
+from novacron.units import VmId
 from novacron.vm.errors import VmUnresponsiveError
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ class VmAbsence:
             return
         text = short_name(reference).lower()
         if len(text) == ID_LENGTH and may_be_id(text):
-            is_absent = await self._was_deleted(reference, text)
+            is_absent = await self._was_deleted(reference, VmId(text))
         else:
             try:
                 is_absent = await self._is_free(as_name(reference))
@@ -66,7 +67,7 @@ class VmAbsence:
         if not is_absent:
             raise self._doubt(reference, "one of those may have it")
 
-    async def _was_deleted(self, reference: str, id: str) -> bool:
+    async def _was_deleted(self, reference: str, id: VmId) -> bool:
         """The VM of another project takes the same way as one that never existed."""
         await self._leaves_catalog(id, partial(is_within, reference))
         return id in self._deleted and is_within(reference, self._deleted[id])
@@ -88,7 +89,7 @@ class VmAbsence:
         records = self._cluster.view(VMS).values()
         return not any(one.node in self._silent and is_name(name, one.name) for one in records)
 
-    async def _leaves_catalog(self, id: str, is_meant: Callable[[str], bool]) -> bool:
+    async def _leaves_catalog(self, id: VmId, is_meant: Callable[[str], bool]) -> bool:
         """Wait briefly until the catalog lacks the VM *id*, or has it under a name not meant."""
         with trio.move_on_after(SETTLE_SECONDS):
             while True:

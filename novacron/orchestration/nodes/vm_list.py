@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, KeysView
 from typing import TYPE_CHECKING, Final
 
 from novacron.parsing.project_names import project_of
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -20,8 +21,8 @@ class VmList:
     __slots__ = ("_by_id", "_index")
 
     def __init__(self, vms: Iterable[responses.VmSummary] = ()) -> None:
-        self._by_id: dict[str, responses.VmSummary] = {}
-        self._index: dict[tuple[str, str], frozenset[str]] = {}
+        self._by_id: dict[VmId, responses.VmSummary] = {}
+        self._index: dict[tuple[str, str], frozenset[VmId]] = {}
         self._apply_changes(vms, ())
 
     def __iter__(self) -> Iterator[responses.VmSummary]:
@@ -30,10 +31,10 @@ class VmList:
     def __len__(self) -> int:
         return len(self._by_id)
 
-    def get(self, id: str) -> responses.VmSummary | None:
+    def get(self, id: VmId) -> responses.VmSummary | None:
         return self._by_id.get(id)
 
-    def ids(self) -> KeysView[str]:
+    def ids(self) -> KeysView[VmId]:
         return self._by_id.keys()
 
     def vms_named(self, name: str) -> list[responses.VmSummary]:
@@ -55,7 +56,7 @@ class VmList:
         return list({vm["id"]: vm for vm in found}.values())
 
     def with_changes(
-        self, changed: Iterable[responses.VmSummary], removed: Iterable[str]
+        self, changed: Iterable[responses.VmSummary], removed: Iterable[VmId]
     ) -> VmList:
         new = VmList()
         new._by_id, new._index = self._by_id.copy(), self._index.copy()
@@ -68,12 +69,12 @@ class VmList:
         return [self._by_id[id] for id in sorted(ids)] if ids else []
 
     def _apply_changes(
-        self, changed: Iterable[responses.VmSummary], removed: Iterable[str]
+        self, changed: Iterable[responses.VmSummary], removed: Iterable[VmId]
     ) -> None:
         new = {vm["id"]: vm for vm in changed}
-        touched: dict[tuple[str, str], set[str]] = {}
+        touched: dict[tuple[str, str], set[VmId]] = {}
 
-        def vm_ids_for_index_key(key: tuple[str, str]) -> set[str]:
+        def vm_ids_for_index_key(key: tuple[str, str]) -> set[VmId]:
             if key not in touched:
                 touched[key] = set(self._index.pop(key, ()))
             return touched[key]

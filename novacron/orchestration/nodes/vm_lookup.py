@@ -17,15 +17,16 @@ from novacron.orchestration.peers import Node
 from novacron.parsing.project_names import project_of, short_name
 from novacron.record import Record
 from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, as_name, is_name, is_within
+from novacron.units import VmId
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 
 
 class Search(Record):
     """The VMs on other nodes that match a name or id."""
 
-    found: Mapping[str, tuple[Neighbour, str]]
+    found: Mapping[VmId, tuple[Neighbour, str]]
     """Node and name by VM id; from the last report if a node is unreachable."""
-    reserving: Mapping[str, Node]
+    reserving: Mapping[VmId, Node]
     """The nodes that are reserving the name, by VM id."""
     answered: Collection[str]
     """Ids of the nodes that responded."""
@@ -36,7 +37,7 @@ async def search_vms(
 ) -> Search:
     """Query all nodes, or *only* those with these ids, for the VMs that match a name or id."""
     responses = await neighbours.ask_for_vm(reference, only)
-    found: dict[str, tuple[Neighbour, str]] = {}
+    found: dict[VmId, tuple[Neighbour, str]] = {}
     reserving, answered = {}, set()
     # A migrating VM may be on two nodes; the one that responds wins.
     queried = [one for one in neighbours.cached() if one.node.id in responses]
@@ -74,7 +75,7 @@ async def confirm_owner(neighbours: Neighbours, reference: str, holder: str) -> 
 async def find_owner(
     neighbours: Neighbours,
     reference: str,
-    still_has_name: Callable[[Neighbour, str, str], bool] = lambda *_: True,
+    still_has_name: Callable[[Neighbour, VmId, str], bool] = lambda *_: True,
     check_absent: Callable[[Sequence[Neighbour]], Awaitable[None]] | None = None,
     deleted: Collection[str] = (),
 ) -> Neighbour | None:

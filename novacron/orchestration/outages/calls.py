@@ -8,6 +8,7 @@ from pydantic import Field
 
 from novacron.orchestration.outages.core import Kind, State
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
+from novacron.units import VmId
 
 MAX_RESOURCES: Final = 64
 MAX_VMS: Final = 16
@@ -35,7 +36,7 @@ class ReachResponse(PeerMessage):
 class ExpectRequest(PeerMessage):
     """Take these VMs over once the caller has surrendered them."""
 
-    specs: dict[str, str] = Field(max_length=MAX_VMS)
+    specs: dict[VmId, str] = Field(max_length=MAX_VMS)
 
 
 class ExpectResponse(PeerMessage):

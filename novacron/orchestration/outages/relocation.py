@@ -49,6 +49,7 @@ from novacron.pacing import stalls
 from novacron.placement.hosts import Need
 from novacron.record import Record
 from novacron.tasks.queue import Task
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
 
@@ -101,7 +102,7 @@ class _LeavingVm(Record):
     relocation: Relocation
 
     @property
-    def id(self) -> str:
+    def id(self) -> VmId:
         return self.vm.id
 
     def describe(self, *, late_writes: bool) -> bytes | None:
@@ -143,7 +144,7 @@ class Relocation:
         self._migration = migration
         self._known = circumstances
         self._attempts: dict[str, _Attempts] = {}
-        self.notes: dict[str, str] = {}
+        self.notes: dict[VmId, str] = {}
         """By the id of each VM that an outage has hit: what it lacks, and what happens to it."""
 
     def _decide(self, vm: Vm) -> Decision | None:
@@ -234,7 +235,7 @@ class Relocation:
             return ()
         return self._interruptions.cancellable(vm, _lost_pools(plan))
 
-    async def _cancel_tasks(self, id: str, plan: Decision) -> None:
+    async def _cancel_tasks(self, id: VmId, plan: Decision) -> None:
         """Only for a VM that another host can take. It leaves in a later pass."""
         vm = self._inventory.vms.get(id)
         if vm is not None and self._plan(vm) == plan and (tasks := self._tasks_to_cancel(vm, plan)):
@@ -330,14 +331,14 @@ class Relocation:
             for id in await engine.surrenders.surrender(accepted):
                 self._report_surrender(leaving[id], node)
 
-    def may_have_written(self, id: str, lacking: Sequence[tuple[str, str]]) -> bool:
+    def may_have_written(self, id: VmId, lacking: Sequence[tuple[str, str]]) -> bool:
         """Nothing opens a VM's volumes unless all of its pools are present."""
         pools = (name for kind, name in lacking if kind == "pool")
         return self._power.state(id).has_qemu or not any(
             map(self._pools.is_absent_since_boot, pools)
         )
 
-    async def _ask_to_expect(self, node: Node, specs: dict[str, str]) -> Mapping[str, str]:
+    async def _ask_to_expect(self, node: Node, specs: dict[VmId, str]) -> Mapping[str, str]:
         why = f"no response within {EXPECT_TIMEOUT_SECONDS:g} s"
         with trio.move_on_after(EXPECT_TIMEOUT_SECONDS):
             try:
@@ -347,7 +348,7 @@ class Relocation:
                 why = str(exc)
         return dict.fromkeys(specs, why)
 
-    def spec_if_due(self, id: str, surrender: Surrender) -> bytes | None:
+    def spec_if_due(self, id: VmId, surrender: Surrender) -> bytes | None:
         """Return the VM's spec for the next node, if it is still to restart for the same causes."""
         vm = self._inventory.vms.get(id)
         decision = self._decide(vm) if vm else None
@@ -357,7 +358,7 @@ class Relocation:
             return None
         return self._fencing.hosted.encode_spec(id, surrender)
 
-    async def pause(self, id: str) -> bool:
+    async def pause(self, id: VmId) -> bool:
         """Return whether QEMU has paused the guest, for which it completes all of its writes."""
         if (guest := self._power.state(id).running_guest) is not None:
             with contextlib.suppress(VmError), stalls.move_on_after(FLUSH_SECONDS):
@@ -377,7 +378,7 @@ class Relocation:
         if cause := self._known.describe(decision.causes):
             self._set_note(vm.id, f"{cause}; the VM stays because {why}")
 
-    def _set_note(self, id: str, note: str) -> None:
+    def _set_note(self, id: VmId, note: str) -> None:
         if self.notes.get(id, "") == note:
             return
         self.notes[id] = note

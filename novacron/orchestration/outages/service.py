@@ -27,6 +27,7 @@ from novacron.orchestration.outages.successor import Successor
 from novacron.orchestration.outages.watch import OutageWatch
 from novacron.orchestration.outages.witness import Witness
 from novacron.pacing.retry import seconds_to_tick
+from novacron.units import VmId
 from novacron.vm.spec import Vm
 
 log = logging.getLogger("novacron.failover")
@@ -102,7 +103,7 @@ class HostOutages:
         """Say what this host has lost, for its condition."""
         return [self._describe([resource]) for resource in sorted(self._lost_resources())]
 
-    def note_on(self, id: str) -> str:
+    def note_on(self, id: VmId) -> str:
         """Say what a VM lacks on this host and what happens to it, if an outage has hit it."""
         return self._relocation.notes.get(id, "")
 

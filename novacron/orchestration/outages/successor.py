@@ -20,6 +20,7 @@ from novacron.orchestration.outages.calls import (
     ExpectRequest,
     ExpectResponse,
 )
+from novacron.units import VmId
 from novacron.vm.storage.drivers import driver_for
 
 
@@ -38,7 +39,7 @@ class Successor:
         self._takeovers = context.hooks.takeovers
         self._fence = fence
         self._why_unsettled = why_unsettled
-        self._promised: dict[str, bytes] = {}
+        self._promised: dict[VmId, bytes] = {}
         self._lock = trio.Lock()
         EXPECT.serve(context.peers, self._expect)
 
@@ -48,7 +49,7 @@ class Successor:
             return await self._promise({id: spec.encode() for id, spec in request.specs.items()})
         return ExpectResponse(refusals=dict.fromkeys(request.specs, "its checks have timed out"))
 
-    async def _promise(self, asked: dict[str, bytes]) -> ExpectResponse:
+    async def _promise(self, asked: dict[VmId, bytes]) -> ExpectResponse:
         # One at a time, or two hosts in the same outage would be promised the same room.
         async with self._lock:
             engine, why = self._fence.engine, self._why_unsettled()
@@ -68,7 +69,7 @@ class Successor:
             engine.lost_vms.expect(asked.keys() - refusals.keys())
         return ExpectResponse(refusals={id: refusals[id] for id in asked if id in refusals})
 
-    async def _why_no_space(self, specs: Mapping[str, bytes]) -> dict[str, str]:
+    async def _why_no_space(self, specs: Mapping[VmId, bytes]) -> dict[VmId, str]:
         """Return the VMs whose disks could not be copied, to shut out late writes."""
         refusals, needed = {}, Counter[str]()
         for id, spec in specs.items():

@@ -48,6 +48,7 @@ from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.orchestration.watches import watch_events
 from novacron.pacing.retry import RetryPolicy
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 
@@ -112,7 +113,7 @@ class Ledger:
         self._maybe_deleted.add(project)
         return [claim.name for claim in self._active if claim.project == project]
 
-    async def guest_use(self, id: str) -> Use:
+    async def guest_use(self, id: VmId) -> Use:
         """Return the vCPUs and memory that the guest of a VM has, if it runs here."""
         if (vm := self._inventory.vms.get(id)) is None or not self._power.state(id).has_qemu:
             return NOTHING
@@ -232,7 +233,7 @@ class Ledger:
         if own <= {trash_key}:
             self._unsettled.discard(project)
 
-    async def _larger_guests(self, project: str, vms: Mapping[str, Vm]) -> dict[str, Reservation]:
+    async def _larger_guests(self, project: str, vms: Mapping[VmId, Vm]) -> dict[VmId, Reservation]:
         """Return what guests still have that were shrunk while they ran, until they restart."""
         found = {}
         for id, vm in vms.items() if project in self._cluster.view(PROJECTS) else ():
@@ -254,8 +255,8 @@ class Ledger:
     def _settled(
         self,
         project: str,
-        examined: Mapping[str, Vm],
-        guests: Mapping[str, Reservation],
+        examined: Mapping[VmId, Vm],
+        guests: Mapping[VmId, Reservation],
         old: Reservations | None,
     ) -> Reservations | None:
         """Return *old* with what is still needed, and the reservations of *guests* and the trash."""
@@ -265,13 +266,13 @@ class Ledger:
         active |= {id for id in self._to_restart if self._inventory.vms[id] is not examined.get(id)}
         service = self._cluster.service
         removed = () if service is None else service.network.members.removed
-        held = {**guests, **self._in_trash(project)}
+        held = dict[str, Reservation]([*guests.items(), *self._in_trash(project).items()])
         for key, one in record.held.items():
             if one.node != self._own.id:
                 if one.node not in removed:
                     held.setdefault(key, one)
             elif key in active or (
-                key not in guests and not self._usage.is_published(project, key)
+                key not in guests and not self._usage.is_published(project, VmId(key))
             ):
                 held[key] = one
         return old if held == record.held else record.model_copy(update={"held": held})

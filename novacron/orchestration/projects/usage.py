@@ -14,6 +14,7 @@ from novacron.orchestration.projects.core import NOTHING, Use, use_of, use_of_sp
 from novacron.orchestration.projects.records import RESERVATIONS, Reservations
 from novacron.parsing.project_names import project_of
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.spec import Image, Vm
 
 if TYPE_CHECKING:
@@ -75,7 +76,7 @@ class Usage:
             share = share.at_least(Use._read(held.held[key].use))
         return self._total(project, images, held), share
 
-    def is_published(self, project: str, key: str) -> bool:
+    def is_published(self, project: str, key: VmId) -> bool:
         """Return whether the other nodes can see all that *key* takes of *project* on this node."""
         if (vm := self._inventory.vms.get(key)) is not None:
             if project_of(vm.name) != project:
@@ -107,7 +108,7 @@ class Usage:
         for content in self._cluster.view(IMAGES).values():
             yield from (one.image for one in content.files.values() if one.state != "importing")
 
-    def _in_catalog(self, id: str) -> Charge | None:
+    def _in_catalog(self, id: VmId) -> Charge | None:
         record = self._cluster.view(VMS).get(id)
         return None if record is None else Charge(project_of(record.name), use_of_spec(record.spec))
 
@@ -115,7 +116,7 @@ class Usage:
         if (vm := after or before) is not None:
             self._update(vm.id)
 
-    def _update(self, id: str) -> None:
+    def _update(self, id: VmId) -> None:
         if (old := self._vms.pop(id, None)) is not None:
             self._sums[old.project] = self._sums[old.project].beyond(old.use)
             if not self._sums[old.project].vms:

@@ -36,6 +36,7 @@ from novacron.orchestration.replication.messages import (
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.replica_index import KIND, Replica, ReplicaIndex, Round
 from novacron.pacing import stalls
+from novacron.units import VmId
 from novacron.vm.devices.firmware import firmware_of, with_firmware
 from novacron.vm.devices.registry import state_files
 from novacron.vm.devices.state_files import write as write_state_file
@@ -315,18 +316,18 @@ class ReplicaStore:
         """Return the replicas for which no round has begun since this node started."""
         return [one for id, one in self._replicas.items() if id not in self._claimed]
 
-    async def remove_unclaimed(self, id: str) -> None:
+    async def remove_unclaimed(self, id: VmId) -> None:
         async with self._locks[id]:
             if id not in self._claimed:
                 await self._remove_locked(id)
 
-    async def remove(self, id: str) -> None:
+    async def remove(self, id: VmId) -> None:
         """Delete a VM's replica, if there is one."""
         if id in self._replicas:
             async with self._lock_replica(id):
                 await self._remove_locked(id)
 
-    async def _remove_locked(self, id: str) -> None:
+    async def _remove_locked(self, id: VmId) -> None:
         if replica := self._replicas.get(id):
             await self._save_replica_record(Replica(id=id, owner=replica.owner))
             await replica_files.remove_replica_files(self._pools, id)

@@ -33,6 +33,7 @@ from novacron.orchestration.watches import watch_events
 from novacron.pacing import stalls
 from novacron.pacing.retry import backoff_delay
 from novacron.tasks.events import Event
+from novacron.units import VmId
 from novacron.vm.errors import ReplicaCommittingError, VmUnavailableError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import point_in_time
@@ -112,10 +113,10 @@ class Replication:
         self.replica_store.serve()
 
     def _id_if_newly_replicated(self, event: Event) -> list[str]:
-        id = event.subject
+        id = VmId(event.subject)
         return [id] if id not in self._rounds and self._vm_if_replicated(id) else []
 
-    async def pause_for_task(self, id: str) -> None:
+    async def pause_for_task(self, id: VmId) -> None:
         """Abort the VM's replication round for a task, and run the next as soon as it ends."""
         rounds = self._rounds.get(id)
         if rounds is not None:
@@ -147,17 +148,17 @@ class Replication:
         async with rounds.lock:
             yield
 
-    def _vm_if_replicated(self, id: str) -> Vm | None:
+    def _vm_if_replicated(self, id: VmId) -> Vm | None:
         vm = self._vms.get(id)
         return vm if vm is not None and vm.replicate_seconds else None
 
-    def _vm_if_round_due(self, id: str, rounds: _RoundState) -> Vm | None:
+    def _vm_if_round_due(self, id: VmId, rounds: _RoundState) -> Vm | None:
         vm = self._vm_if_replicated(id)
         if vm is None or trio.current_time() < rounds.began + vm.replicate_seconds:
             return None
         return None if vm.is_migrating or self._power.claims.must_wait(Use.REPLICA, vm) else vm
 
-    async def _reconcile(self, id: str) -> float | None:
+    async def _reconcile(self, id: VmId) -> float | None:
         """Run a VM's replication round if one is due, or remove a replica that it no longer wants."""
         if not self._vm_if_replicated(id) and id not in self._status.by_vm:
             self._rounds.pop(id, None)
@@ -179,7 +180,7 @@ class Replication:
                     await self._remove_stale_replicas(id)
         return POLL_INTERVAL_SECONDS
 
-    async def _try_replication_round(self, id: str, rounds: _RoundState) -> None:
+    async def _try_replication_round(self, id: VmId, rounds: _RoundState) -> None:
         vm = self._vm_if_round_due(id, rounds)
         if vm is None:
             return
@@ -278,7 +279,7 @@ class Replication:
             await self._status.save(record.model_copy(update=known))
             self._events.publish("vm", vm.id, vm.name, replica=self._status.view(vm))
 
-    async def _release_disk_snapshot(self, id: str, rounds: _RoundState) -> None:
+    async def _release_disk_snapshot(self, id: VmId, rounds: _RoundState) -> None:
         """Release the point-in-time view of a VM's disks that a replication round left."""
         if not rounds.released and (vm := self._vms.get(id)):
             if guest := self._power.state(id).guest:
@@ -344,7 +345,7 @@ class Replication:
             if one.state == "answers" and one.host and not needed <= set(one.host.networks)
         }
 
-    async def _stop_replicating(self, id: str) -> None:
+    async def _stop_replicating(self, id: VmId) -> None:
         """Remove the replicas of a VM that has left this node or has replication disabled."""
         await self.pause_for_task(id)
         await self._status.save(Replicated(id=id, nodes=self._status.record_of_vm(id).nodes))
@@ -356,7 +357,7 @@ class Replication:
                         return
         await self._remove_stale_replicas(id)
 
-    async def _remove_stale_replicas(self, id: str) -> None:
+    async def _remove_stale_replicas(self, id: VmId) -> None:
         """Remove the replica from all nodes but its holder; unreachable ones are retried later."""
         known, seen = {node.id for node in self._peers.all_nodes()}, self._peers.round_trips()
         if self._status.holder(id):

@@ -28,6 +28,7 @@ from novacron.placement.load import load_without
 from novacron.placement.processors import features
 from novacron.record import Record
 from novacron.tasks.references import as_name, is_within
+from novacron.units import VmId
 from novacron.vm.devices.registry import required_packages
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu.allowances import large_caches_bytes
@@ -190,7 +191,7 @@ class Scheduler:
         for name in request.after:
             # Start order applies only among the VMs of one node.
             for one in neighbours:
-                by_id = one.vms.get(short_name(name))
+                by_id = one.vms.get(VmId(short_name(name)))
                 if one.vms.vms_named(as_name(name)) or (by_id and is_within(name, by_id["name"])):
                     return one.node.id
             return self._neighbours.own.id

@@ -7,6 +7,7 @@ from typing import Final
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Traits
+from novacron.units import VmId
 
 
 class ShutdownTask(TaskArguments):
@@ -49,7 +50,7 @@ class NodeStatus(PeerMessage):
 class GuestsRequest(PeerMessage):
     """Start no more VMs, and begin to shut down those with these ids."""
 
-    ids: tuple[str, ...] = ()
+    ids: tuple[VmId, ...] = ()
     timeout: float | None = None
     force: bool = False
 

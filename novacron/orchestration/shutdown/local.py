@@ -27,6 +27,7 @@ from novacron.orchestration.vms.host_shutdown import (
     power_off,
     request_shutdown,
 )
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
@@ -88,7 +89,7 @@ class LocalShutdown:
             why=outcome.why if outcome else "",
         )
 
-    def _is_running(self, id: str) -> bool:
+    def _is_running(self, id: VmId) -> bool:
         state = self._host.power.state(id)
         guest = state.running_guest
         is_alive = guest is not None and not guest.ended.is_set()

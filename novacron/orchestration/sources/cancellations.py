@@ -19,6 +19,7 @@ from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.traits import Resource, Traits
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
 
@@ -37,7 +38,7 @@ class CancelTask(TaskArguments):
         reads=None,
         holds=None,
     )
-    id: str
+    id: VmId
     discards_writes: bool
     preview: dict[str, Any]
     """The result, if the VM is gone when the task runs."""
@@ -55,7 +56,7 @@ class Cancellations:
         self._provisioner = provisioner
         host.tasks.register(CancelTask, self._run)
 
-    def preview(self, id: str) -> responses.ImportCancellation:
+    def preview(self, id: VmId) -> responses.ImportCancellation:
         return self._describe(self._inventory.get(id))
 
     def _describe(self, vm: Vm) -> responses.ImportCancellation:

@@ -32,6 +32,7 @@ from novacron.orchestration.sources.registry import SourceRegistry, unknown_sour
 from novacron.orchestration.watches import watch_events
 from novacron.pacing.retry import RetryPolicy
 from novacron.pacing.timeouts import hang_timeout
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.sources.model import Address
 from novacron.vm.spec import Vm
@@ -121,9 +122,9 @@ class Originals:
         return f"{where} gets back the autostart and HA that it had; to go back, start it there"
 
     def _keys_of(self, event: Event) -> Iterator[str]:
-        return (record.key for record in filter(None, [self.of_vm(event.subject)]))
+        return (record.key for record in filter(None, [self.of_vm(VmId(event.subject))]))
 
-    def of_vm(self, vm_id: str) -> Import | None:
+    def of_vm(self, vm_id: VmId) -> Import | None:
         records = self._cluster.view(IMPORTS).values()
         return next((record for record in records if record.vm_id == vm_id), None)
 
@@ -206,7 +207,7 @@ class Originals:
 
         await (await self._cluster.start()).update(IMPORTS, record.key, remove)
 
-    async def wait_settled(self, vm_id: str) -> str:
+    async def wait_settled(self, vm_id: VmId) -> str:
         """Wait until the original of a finished or deleted VM is released; else return why not."""
         with trio.move_on_after(hang_timeout(SETTLE_SECONDS)):
             await self._cluster.start()
@@ -292,7 +293,7 @@ class Originals:
             await self.forget(record)
         return None
 
-    def _is_busy(self, vm_id: str) -> bool:
+    def _is_busy(self, vm_id: VmId) -> bool:
         """Return whether a task may still create, start or delete a VM that lacks its disks."""
         if (vm := self._inventory.vms.get(vm_id)) is not None and vm.importing is None:
             return False

@@ -7,6 +7,7 @@ import json
 from typing import TYPE_CHECKING, Final, Literal
 
 from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
+from novacron.units import VmId
 from novacron.vm.sources.model import Kind, SourceVm, Startup
 
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ class Import(SharedRecord):
     origin: str
     source_id: str
     source_name: str
-    vm_id: str
+    vm_id: VmId
     """Also the holder of the original's guard."""
     vm_name: str
     node: str

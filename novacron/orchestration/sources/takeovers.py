@@ -30,6 +30,7 @@ from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.devices.registry import create_files
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.sources.driver import Driver
@@ -67,7 +68,7 @@ class TakeTask(TaskArguments):
 
 class RemoveTakenVm(UndoStep):
     KIND = "remove_taken_vm"
-    id: str
+    id: VmId
 
 
 class Takeovers:

@@ -14,6 +14,7 @@ from novacron.orchestration.sources.records import IMPORTS
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.watches import watch_events
 from novacron.tasks.record import check_done
+from novacron.units import VmId
 
 
 class Trials:
@@ -44,7 +45,7 @@ class Trials:
         records = self._cluster.view(IMPORTS).values()
         return (record.vm_id for record in records if record.state == "trial")
 
-    async def _reconcile(self, id: str) -> float | None:
+    async def _reconcile(self, id: VmId) -> float | None:
         records = self._cluster.view(IMPORTS)
         record, vm = records.get(id), self._inventory.vms.get(id)
         if record is None or vm is None or record.expires_at is None:

@@ -28,6 +28,7 @@ from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.traits import Traits
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ Progress = Callable[..., None]
 
 
 class WaveVm(Stored):
-    id: str
+    id: VmId
     """The id that it gets here."""
     name: str
     source_id: str
@@ -204,7 +205,7 @@ class Waves:
         outcome["state"] = "running" if self._power.state(vm.id).has_qemu else "stopped"
         outcome["warnings"] += await self._read_guard(request.source, vm)
 
-    def _earlier_take(self, vm_id: str) -> Task | None:
+    def _earlier_take(self, vm_id: VmId) -> Task | None:
         for view in self._tasks.list():
             if view["kind"] == TakeTask.KIND and vm_id in self._tasks.holds(view["id"]):
                 return self._tasks.matching(view["id"])[0]

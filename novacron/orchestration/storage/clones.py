@@ -31,6 +31,7 @@ from novacron.orchestration.vms.views import summary
 from novacron.parsing.project_names import name_beside
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.devices import registry, state_files
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.settings import SETTINGS
@@ -62,7 +63,7 @@ class CreateClone(CostlyTask):
             despite_rollback=False,
         ),
     )
-    original: str
+    original: VmId
     machine: Vm
     """The clone as submitted. Only its id and name are used: the original may have changed."""
     start: bool

@@ -41,6 +41,7 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.devices import registry, state_files
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import disk_move, disk_setup, overlays
@@ -73,7 +74,7 @@ class MoveDiskTask(CostlyTask):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     disk: str
     pool: str
 
@@ -85,7 +86,7 @@ class MoveDiskTask(CostlyTask):
 
 class SettleDisk(UndoStep):
     KIND = "settle_moved_disk"
-    id: str
+    id: VmId
     old: Disk
     new: Disk
     qemu: int | None  # the start time of the process that mirrors
@@ -93,7 +94,7 @@ class SettleDisk(UndoStep):
 
 class SettleFiles(UndoStep):
     KIND = "settle_moved_files"
-    id: str
+    id: VmId
     old: str
     new: str
     move: str
@@ -208,7 +209,7 @@ class DiskMoves:
         with trio.CancelScope(shield=True):
             await self._settle_disk(step)
 
-    async def _same_guest(self, id: str, qemu: int | None) -> Guest | None:
+    async def _same_guest(self, id: VmId, qemu: int | None) -> Guest | None:
         guest = self._power.state(id).guest
         if guest is None or guest.process.started != qemu:
             return None
@@ -245,7 +246,7 @@ class DiskMoves:
             await driver_for(self._pools, pool).delete_empty_vm_directory(vm.id)
         return trashed
 
-    async def _has_disk_elsewhere(self, vm_id: str, disk_id: str, copies: list[Volume]) -> bool:
+    async def _has_disk_elsewhere(self, vm_id: VmId, disk_id: str, copies: list[Volume]) -> bool:
         """Return whether the disk outlives the deletion of the *copies* that it does not use."""
         disks = self._inventory.get(vm_id).disks
         used = [Volume(one.pool, one.file) for one in disks if one.id == disk_id]

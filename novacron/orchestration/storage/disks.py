@@ -38,6 +38,7 @@ from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
 from novacron.tasks.rollback import Trashed
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.devices.registry import drive_of, writable_disks
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnresponsiveError
@@ -74,7 +75,7 @@ class AddDiskTask(CostlyTask):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     name: str
     pool: str
     size: int
@@ -107,7 +108,7 @@ class ResizeDiskTask(CostlyTask):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     disk: str
     size: int = 0
     """The new size in bytes; 0: see *grow_bytes*."""
@@ -142,7 +143,7 @@ class RemoveDiskTask(CostlyTask):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     disk: str
 
     def cost(self, host: Host) -> str:
@@ -169,7 +170,7 @@ class LimitDiskTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     disk: str
     limits: dict[str, int]
     by_member: Annotated[bool, OMITTED_IF_EMPTY] = False
@@ -177,13 +178,13 @@ class LimitDiskTask(TaskArguments):
 
 class UndoAddDisk(UndoStep):
     KIND = "remove_disk"
-    id: str
+    id: VmId
     disk: Disk
 
 
 class UndoUnplug(UndoStep):
     KIND = "plug_disk"
-    id: str
+    id: VmId
     disk: str
 
 

@@ -22,6 +22,7 @@ from novacron.orchestration.storage.temporary_snapshots import (
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import ENDED, TaskArguments, check_done
 from novacron.tasks.traits import Reading, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.archive import packing
 
 POLL_INTERVAL_SECONDS = 1.0
@@ -60,7 +61,7 @@ class VmExports:
         """By the name of the temporary snapshot."""
         host.tasks.register(Export, self._stream_vm_archive)
 
-    async def send(self, id: str, caller: str) -> AsyncGenerator[bytes, None]:
+    async def send(self, id: VmId, caller: str) -> AsyncGenerator[bytes, None]:
         """Stream an archive of the VM's current state. Raises VmError, possibly midway."""
         vm = self._inventory.get(id)
         name = snapshot_name(Use.EXPORT, new_id())

@@ -24,6 +24,7 @@ from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_ent
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.devices import state_files
 from novacron.vm.devices.firmware import (
     VARIABLES_NAME,
@@ -61,14 +62,14 @@ class ChangeFirmwareTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     change: dict[str, str | bool]
     """The fields of the request: an earlier task may still change what they apply to."""
 
 
 class UndoFirmware(UndoStep):
     KIND = "return_to_firmware"
-    id: str
+    id: VmId
     entry: str
     """Id of the trash entry that would have held the earlier variables."""
 

@@ -17,6 +17,7 @@ from novacron.orchestration.host.write_fences import WriteFences
 from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.trash.store import TrashStore
+from novacron.units import VmId
 from novacron.vm.errors import VmError
 from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.findings import Finding
@@ -119,7 +120,7 @@ class PoolService:
 
     def _finding_as_json(self, finding: Finding, repaired: bool) -> responses.PoolFinding:
         """Describe a problem found by a storage pool check, and whether it was repaired."""
-        vm = self._inventory.vms.get(finding.owner)
+        vm = self._inventory.vms.get(VmId(finding.owner))
         return {
             "pool": finding.pool,
             "kind": finding.kind,
@@ -154,7 +155,7 @@ class PoolService:
             finding
             for finding in findings
             if finding.owner not in claimed
-            and vms.get(finding.owner) is inventory.vms.get(finding.owner)
+            and vms.get(VmId(finding.owner)) is inventory.vms.get(VmId(finding.owner))
             and images.get(finding.owner) is inventory.images.get(finding.owner)
         ]
 
@@ -170,7 +171,9 @@ class PoolService:
     async def _without_foreign(self, pool: Pool, findings: list[Finding]) -> list[Finding]:
         """Drop findings about files that another node may own, or that are backing files."""
         if await self._pools.is_shared(pool.name):
-            moved = {id for id in {one.owner for one in findings} if await self._may_have_moved(id)}
+            moved = {
+                id for id in {VmId(one.owner) for one in findings} if await self._may_have_moved(id)
+            }
             findings = [one for one in findings if one.owner not in moved]
         unowned = [
             one for one in findings if one.kind == "orphan" and one.owner not in self._inventory.vms
@@ -186,7 +189,7 @@ class PoolService:
             }
         return [one for one in findings if one not in foreign]
 
-    async def _may_have_moved(self, vm_id: str) -> bool:
+    async def _may_have_moved(self, vm_id: VmId) -> bool:
         """Return whether another node may own the VM, so that the local record may be stale."""
         try:
             await self._fence.confirm_owner(vm_id)
@@ -213,7 +216,7 @@ class PoolService:
         """Repair a pool: move orphaned files to the trash, and merge leftover overlays."""
         if orphans := [one.file for one in findings if one.kind == "orphan"]:
             await self._trash.add_orphans(pool.name, orphans)
-        unmerged = {one.owner for one in findings if one.kind in ("unmerged", "stale")}
+        unmerged = {VmId(one.owner) for one in findings if one.kind in ("unmerged", "stale")}
         for id in unmerged:
             if vm := self._inventory.vms.get(id):
                 await self._overlays.merge_later(vm, ())

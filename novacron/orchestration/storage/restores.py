@@ -32,6 +32,7 @@ from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import LastingEffect, UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.devices import registry, state_files
 from novacron.vm.devices.firmware import firmware_of, variables_file
 from novacron.vm.devices.registry import writable_disks
@@ -81,7 +82,7 @@ class CleanUpTask(MergeOverlays):
 
 class UndoRestore(UndoStep):
     KIND = "return_to"
-    id: str
+    id: VmId
     hardware: Hardware
     current: str | None
     wanted: str
@@ -401,7 +402,7 @@ class VmRestores:
         with trio.CancelScope(shield=True):
             await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
 
-    async def clean_up_now(self, context: TaskContext, vm_id: str) -> None:
+    async def clean_up_now(self, context: TaskContext, vm_id: VmId) -> None:
         """Run the VM's queued clean-ups now, before the calling task moves the VM off this node."""
         for task in self._tasks.active(vm_id):
             if task.kind in MergeOverlays.kinds():

@@ -29,6 +29,7 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import check_state_can_be_saved, writable_disks
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
@@ -68,7 +69,7 @@ class SnapshotTask(CostlyTask):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     snapshot: str
     name: str
     memory: bool = True
@@ -97,7 +98,7 @@ class RestoreTask(CostlyTask):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     snapshot: str
     discard: Annotated[bool, OMITTED_IF_EMPTY] = False
 
@@ -134,7 +135,7 @@ class DeleteSnapshotTask(TaskArguments):
             despite_rollback=True,
         ),
     )
-    id: str
+    id: VmId
     snapshot: str
     gone: tuple[tuple[str, str], ...] = ()
     """The snapshot's volumes; a resumed task can no longer find them in the VM's record."""

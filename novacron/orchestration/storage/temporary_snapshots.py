@@ -24,6 +24,7 @@ from novacron.orchestration.vms.overlays import Overlays
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep, check_done
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import Guest
@@ -54,7 +55,7 @@ class CreateExportSnapshot(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     snapshot: str
     """The snapshot's name, which is random and identifies its reader."""
 
@@ -78,7 +79,7 @@ class DeleteExportSnapshot(TaskArguments):
             despite_rollback=True,
         ),
     )
-    id: str
+    id: VmId
     snapshot: str
 
 
@@ -175,7 +176,7 @@ _TASK_KINDS: dict[Use, tuple[type[CreateExportSnapshot], type[DeleteExportSnapsh
 
 class ReleaseSnapshot(UndoStep):
     KIND = "drop_snapshot"
-    id: str
+    id: VmId
     name: str
 
 
@@ -321,7 +322,7 @@ class TemporarySnapshots:
             lambda *changes: task.commit(*changes, result=result),
         )
 
-    async def _release(self, id: str, name: str) -> None:
+    async def _release(self, id: VmId, name: str) -> None:
         """Queue the deletion of a temporary snapshot that exists, or that a task may yet create."""
         vm = self._inventory.vms.get(id)
         queued = {
@@ -340,7 +341,7 @@ class TemporarySnapshots:
         await self.remove(task, arguments.id, arguments.snapshot)
         await task.commit()
 
-    async def remove(self, task: TaskContext, id: str, name: str) -> None:
+    async def remove(self, task: TaskContext, id: VmId, name: str) -> None:
         vm = self._inventory.vms.get(id)
         if vm is not None:
             discarded = [

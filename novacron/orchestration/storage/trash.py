@@ -31,6 +31,7 @@ from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.tasks.visibility import (
     ORPHANS_SUBJECT,
 )
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
 from novacron.vm.storage import trash
 from novacron.vm.storage.drivers import driver_for, trash_of
@@ -70,7 +71,7 @@ class RestoreEntryTask(TaskArguments):
     entry: str
     holder: str
     """Id of the VM or folder that had the entry when the task was submitted."""
-    new_id: str
+    new_id: VmId
     """The id to use if the entry is restored as a new VM."""
     name: str | None = None
 
@@ -100,7 +101,7 @@ class PurgeEntryTask(TaskArguments):
         ),
     )
     entry: str
-    holder: str
+    holder: VmId
     gone: tuple[tuple[str, str], ...] = ()
     """The entry's volumes; a resumed task can no longer find them in a record."""
 

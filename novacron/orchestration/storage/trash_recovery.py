@@ -23,6 +23,7 @@ from novacron.orchestration.vms.trash.store import FOLDER_RECORD, TrashStore
 from novacron.parsing.project_names import with_suffix
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import UndoStep
+from novacron.units import VmId
 from novacron.vm.devices import registry, state_files
 from novacron.vm.devices.firmware import firmware_of, with_firmware
 from novacron.vm.errors import VmConflictError
@@ -62,7 +63,7 @@ class FolderRecovery:
         self.store = store
         host.tasks.register_undo(UndoRevival, self._return_files_to_trash)
 
-    async def check(self, entry: TrashEntry, vm_id: str, name: str | None) -> Vm:
+    async def check(self, entry: TrashEntry, vm_id: VmId, name: str | None) -> Vm:
         """Check that *entry* can be restored as a new VM, and return that VM. Raises VmError."""
         assert entry.vm is not None
         assert entry.snapshot is not None
@@ -80,7 +81,7 @@ class FolderRecovery:
         return vm
 
     async def restore_as_vm(
-        self, context: TaskContext, entry: TrashEntry, vm_id: str, name: str | None
+        self, context: TaskContext, entry: TrashEntry, vm_id: VmId, name: str | None
     ) -> None:
         """Restore a folder as a new VM, with its snapshots and other entries; commit the task."""
         folder = entry.folder
@@ -172,7 +173,7 @@ class FolderRecovery:
             self.store.forget(folder.id)
 
 
-def _as_new_vm(old: Vm, vm_id: str, parted_at: float) -> Vm:
+def _as_new_vm(old: Vm, vm_id: VmId, parted_at: float) -> Vm:
     """Return a stopped copy of *old* with a new identity that cannot clash with the original."""
     every_hardware = [old, *(one.hardware for one in old.snapshots if one.hardware)]
     macs = {nic.id: new_mac() for hardware in every_hardware for nic in hardware.nics}
@@ -211,7 +212,7 @@ def _with_uuid_kept(vm: Vm, former_id: str) -> Vm:
     return kept(vm).model_copy(update={"snapshots": snapshots})
 
 
-def _snapshot_for_new_vm(snapshot: Snapshot, vm_id: str, macs: dict[str, str]) -> Snapshot:
+def _snapshot_for_new_vm(snapshot: Snapshot, vm_id: VmId, macs: dict[str, str]) -> Snapshot:
     """Return *snapshot* with the file paths and MACs of the VM restored from the trash."""
     return snapshot.model_copy(
         update={
@@ -225,7 +226,7 @@ def _snapshot_for_new_vm(snapshot: Snapshot, vm_id: str, macs: dict[str, str]) -
     )
 
 
-def _hardware_for_new_vm(hardware: AnyHardware, vm_id: str, macs: dict[str, str]) -> AnyHardware:
+def _hardware_for_new_vm(hardware: AnyHardware, vm_id: VmId, macs: dict[str, str]) -> AnyHardware:
     own = {disk.id for disk in registry.writable_disks(hardware)}
     own |= {disk.id for disk in hardware.disks if disk.kind == "seed"}
     disks = [

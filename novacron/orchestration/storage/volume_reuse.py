@@ -13,6 +13,7 @@ from novacron.files.stored import Stored
 from novacron.orchestration.host import Host
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.tasks.record import UndoStep
+from novacron.units import VmId
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmCapacityError, VmUnavailableError
 from novacron.vm.spec import Disk, Vm
@@ -37,7 +38,7 @@ class FinishReuse(UndoStep):
     """Completes a restore that can no longer be rolled back."""
 
     KIND = "finish_reuse"
-    id: str
+    id: VmId
     reuses: tuple[Reuse, ...]
     gone: tuple[tuple[str, str], ...]
     files: tuple[str, ...]

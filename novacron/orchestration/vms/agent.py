@@ -21,7 +21,7 @@ from novacron.orchestration.vms.disk_guard import DiskGuard, current_task
 from novacron.orchestration.vms.stalled_guests import StalledGuests
 from novacron.tasks.queue import Task
 from novacron.tasks.record import ENDED
-from novacron.units import MIB
+from novacron.units import MIB, VmId
 from novacron.vm.errors import VmError
 from novacron.vm.qemu import console_log, error_log
 from novacron.vm.qemu.command_line import CONSOLE_LOG
@@ -98,7 +98,7 @@ class Agent:
             await check_task(task, self._inventory)
         if task.overtakes:
             return
-        for id in task.holds:
+        for id in map(VmId, task.holds):
             for earlier in takewhile(lambda one: one.id != task.id, self._tasks.active(id)):
                 if earlier.overtakes:
                     with contextlib.suppress(KeyError):  # already ended and pruned
@@ -127,10 +127,10 @@ class Agent:
             await give_up_if_scrapped(pools, name, list(inventory.vms.values()), inventory.images)
 
     async def _confirm_vm_ownership(self, task: Task) -> None:
-        for id in task.holds:
+        for id in map(VmId, task.holds):
             await self._fence.confirm_owner(id)
 
-    async def _resume_out_of_space_vm(self, id: str) -> None:
+    async def _resume_out_of_space_vm(self, id: VmId) -> None:
         """Resume a VM that was paused by a full pool once that has free space."""
         vm, guest = self._inventory.vms.get(id), self._power.state(id).guest
         # A VM in migration hand-over may already be running on the destination.

@@ -20,6 +20,7 @@ from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.host.run_state import restarts_after
 from novacron.pacing import stalls
 from novacron.tasks.stored_records import load_records
+from novacron.units import VmId
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
@@ -122,7 +123,7 @@ class Autostart:
                 nursery.start_soon(autostart_vm, vm)
 
     async def _start_after_dependencies(
-        self, vm: Vm, ready: dict[str, trio.Event], slots: trio.CapacityLimiter, *, again: bool
+        self, vm: Vm, ready: dict[VmId, trio.Event], slots: trio.CapacityLimiter, *, again: bool
     ) -> None:
         await self._fence.wait_settled(vm.id)
         if vm.id in self._always and vm.wanted != "running" and not self._tasks.busy(vm.id):
@@ -136,7 +137,7 @@ class Autostart:
             self._power.report_failed_start(vm.id, f"autostart failed: {exc}")
             raise
 
-    async def _wait_for_dependencies(self, vm: Vm, ready: dict[str, trio.Event]) -> None:
+    async def _wait_for_dependencies(self, vm: Vm, ready: dict[VmId, trio.Event]) -> None:
         """Wait until the VMs in ``vm.after`` are ready; a timeout ends a cycle or a stuck wait."""
         others = [one for one in self._inventory.vms.values() if one.name in vm.after]
         with stalls.move_on_after(self._settings.ready_timeout) as scope:

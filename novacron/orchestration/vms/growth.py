@@ -21,6 +21,7 @@ from novacron.pacing.timeouts import hang_timeout
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import growth
@@ -60,7 +61,7 @@ class GrowTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     was_current: bool = False
     """Whether only the edit's new size keeps the VM from running as its spec says."""
 
@@ -69,7 +70,7 @@ class RecordPlugged(UndoStep):
     """Nothing can be unplugged, so the rollback records what QEMU has of this size."""
 
     KIND = "record_plugged"
-    id: str
+    id: VmId
     cpus: int
     dimms: tuple[int, ...]
 
@@ -211,7 +212,7 @@ class VmGrowth:
                 guest.onlining_attempts = 0
         return online
 
-    async def _bring_online_later(self, id: str) -> None:
+    async def _bring_online_later(self, id: VmId) -> None:
         """Catch up once the agent runs: after a pause, the guest's own reboot, or a slow growth."""
         vm, guest = self._inventory.vms.get(id), self._power.state(id).running_guest
         if vm is None or guest is None or guest.state != "running" or self._tasks.busy(id):

@@ -9,7 +9,7 @@ import trio
 
 from novacron.orchestration.host import Host
 from novacron.system.unix_sockets import connect
-from novacron.units import MIB
+from novacron.units import MIB, VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.live.overlays import wait_resumed
 from novacron.vm.qemu import console_log
@@ -62,12 +62,12 @@ class GuestAccess:
             raise VmUnavailableError("cannot read the console log", why=why) from exc
         return {"text": shown.decode(errors="replace")}
 
-    async def console(self, id: str) -> trio.SocketStream:
+    async def console(self, id: VmId) -> trio.SocketStream:
         """Connect to the VM's serial console. QEMU accepts one client at a time."""
         _, guest = self._require_running_guest(id)
         return await connect(guest.directory / CONSOLE)
 
-    async def screen(self, id: str) -> trio.SocketStream:
+    async def screen(self, id: VmId) -> trio.SocketStream:
         """Connect to the VM's VNC display."""
         vm, guest = self._require_running_guest(id)
         if vm.display != "vnc":
@@ -77,12 +77,12 @@ class GuestAccess:
             )
         return await connect(guest.directory / SCREEN)
 
-    async def port(self, id: str, port: int) -> trio.abc.HalfCloseableStream:
+    async def port(self, id: VmId, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a TCP port of the guest."""
         vm, guest = self._require_running_guest(id)
         return await self._power.connect_port(vm, guest, port)
 
-    def _require_running_guest(self, id: str) -> tuple[Vm, Guest]:
+    def _require_running_guest(self, id: VmId) -> tuple[Vm, Guest]:
         vm = self._inventory.get(id)
         return vm, self._power.guest_of(vm)
 

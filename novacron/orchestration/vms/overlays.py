@@ -22,6 +22,7 @@ from novacron.record import Record
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.devices.registry import drive_of, writable_disks
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
@@ -65,14 +66,14 @@ class MergeOverlays(TaskArguments):
             despite_rollback=True,
         ),
     )
-    id: str
+    id: VmId
     gone: tuple[tuple[str, str], ...] = ()
     """Pool and name of the volumes whose content may be deleted."""
 
 
 class DiscardOverlays(UndoStep):
     KIND = "merge_layers"
-    id: str
+    id: VmId
     gone: tuple[tuple[str, str], ...] = ()
 
 
@@ -104,7 +105,7 @@ class Overlays:
         host.tasks.register(MergeOverlays, self._run_merge_task)
         host.tasks.register_undo(DiscardOverlays, self._discard)
 
-    async def reconciled_guest(self, id: str) -> Guest | None:
+    async def reconciled_guest(self, id: VmId) -> Guest | None:
         """Return the VM's guest after cleaning up any interrupted task, or None if not running."""
         guest = self._power.state(id).guest
         if guest is None:
@@ -124,7 +125,7 @@ class Overlays:
             return None
         return guest
 
-    async def _owner(self, id: str, pool: str, guest: Guest | None) -> _VolumeOwner:
+    async def _owner(self, id: VmId, pool: str, guest: Guest | None) -> _VolumeOwner:
         vm = self._inventory.get(id)
         kept = await self._volumes_of_twins(vm, pool) | await self._volumes_being_read(vm, pool)
         owner = _VolumeOwner(self._inventory, id, pool, guest, kept)
@@ -226,7 +227,7 @@ class Overlays:
 
     async def consolidate(
         self,
-        id: str,
+        id: VmId,
         discarded: Iterable[Sequence[str]] = (),
         task: TaskContext | None = None,
         *,
@@ -260,7 +261,7 @@ class Overlays:
 
     async def _merge_unneeded_overlays(
         self,
-        id: str,
+        id: VmId,
         discarded: Collection[Volume],
         task: TaskContext | None,
         *,
@@ -310,7 +311,7 @@ class Overlays:
             self._retries.setdefault(id, _Retry(0.0, 1, frozenset()))
         return list(self._retries)
 
-    async def _retry_merge_when_due(self, id: str) -> float | None:
+    async def _retry_merge_when_due(self, id: VmId) -> float | None:
         if (retry := self._retries.get(id)) and retry.due <= trio.current_time():
             await self._retry_postponed_merge(id, retry)
         if (retry := self._retries.get(id)) is None:
@@ -319,7 +320,7 @@ class Overlays:
         left = retry.due - trio.current_time()
         return left if left > 0 else FIRST_RETRY_SECONDS
 
-    async def _retry_postponed_merge(self, id: str, retry: _Retry) -> None:
+    async def _retry_postponed_merge(self, id: VmId, retry: _Retry) -> None:
         vm = self._inventory.vms.get(id)
         if vm is None:
             self._retries.pop(id, None)
@@ -355,7 +356,7 @@ class _VolumeOwner:
     is_open_to_takeover = False
 
     def __init__(
-        self, inventory: Inventory, id: str, pool: str, guest: Guest | None, kept: set[str]
+        self, inventory: Inventory, id: VmId, pool: str, guest: Guest | None, kept: set[str]
     ) -> None:
         self._kept = kept
         self._inventory = inventory

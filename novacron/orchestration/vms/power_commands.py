@@ -19,6 +19,7 @@ from novacron.orchestration.vms.stalled_guests import StalledGuests
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.guest import MAX_START_SECONDS
@@ -52,7 +53,7 @@ class StartTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
 
 
 class StopTask(TaskArguments):
@@ -74,7 +75,7 @@ class StopTask(TaskArguments):
             despite_rollback=True,
         ),
     )
-    id: str
+    id: VmId
     force: bool
     within: float
     """Seconds that the guest has to shut down."""
@@ -99,7 +100,7 @@ class RestartTask(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     force: bool
 
 
@@ -246,7 +247,7 @@ class VmPowerCommands:
             vm, force=force, timeout_seconds=timeout_seconds, should_force=is_forced_stop_queued
         )
 
-    async def _force_stop(self, context: TaskContext, id: str) -> None:
+    async def _force_stop(self, context: TaskContext, id: VmId) -> None:
         """Terminate QEMU immediately, without waiting for the task that holds the VM.
 
         The record is written after earlier tasks, which write it too; later tasks wait for this.
@@ -284,12 +285,12 @@ class VmPowerCommands:
                 if task.holding.starts_guest:
                     nursery.start_soon(cancel_task_if_active, task)
 
-    async def _terminate_qemu(self, id: str) -> None:
+    async def _terminate_qemu(self, id: VmId) -> None:
         self._check_no_handover(id)
         if vm := self._inventory.vms.get(id):
             await self._power.stop(vm, force=True, timeout_seconds=0)
 
-    def _check_no_handover(self, id: str) -> None:
+    def _check_no_handover(self, id: VmId) -> None:
         """Refuse a forced stop during a migration hand-over: the VM may run on the destination."""
         vm = self._inventory.vms.get(id)
         if vm is not None and any(task.holding.hands_over for task in self._tasks.active(id)):

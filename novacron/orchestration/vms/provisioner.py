@@ -30,6 +30,7 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.cloud_init.conflicts import notes_on_user_data
 from novacron.vm.devices.registry import create_files, writable_disks
 from novacron.vm.errors import VmConflictError, VmError
@@ -113,7 +114,7 @@ class DeleteTask(CostlyTask):
             despite_rollback=True,
         ),
     )
-    id: str
+    id: VmId
     force: bool = True
     trash: Annotated[bool, OMITTED_IF_EMPTY] = False
     discards_writes: Annotated[bool, OMITTED_IF_EMPTY] = False
@@ -134,7 +135,7 @@ class UndoCreate(UndoStep):
     """Rolls back the creation of a VM or a clone."""
 
     KIND = "remove_machine"
-    id: str
+    id: VmId
 
 
 class VmProvisioner:

@@ -12,6 +12,7 @@ from pydantic import Field
 from novacron.database.host_records import HostRecords
 from novacron.files.stored import Stored
 from novacron.tasks.stored_records import UnreadableRecord, load_records
+from novacron.units import VmId
 from novacron.vm.devices.firmware import VARIABLES_NAME
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.images.names import content_reference
@@ -48,7 +49,7 @@ class Round(Stored):
 
 
 class Replica(Stored):
-    id: str
+    id: VmId
     owner: str
     """Id of the node that last began a round; only that node may delete the replica."""
     round: Round | None = None
@@ -73,14 +74,14 @@ class ReplicaIndex:
         """Return the last complete round of each replica."""
         return [one.round for one in self.by_vm.values() if one.round is not None]
 
-    def notify_changed(self, vm_id: str) -> None:
+    def notify_changed(self, vm_id: VmId) -> None:
         for callback in self.on_change:
             callback(vm_id)
 
     def vm_ids(self) -> Iterable[str]:
         return self.by_vm.keys()
 
-    def needs(self, vm_id: str) -> tuple[str, set[str]]:
+    def needs(self, vm_id: VmId) -> tuple[str, set[str]]:
         """Return the VM's name and the content references of the images that its replica needs."""
         replica = self.by_vm.get(vm_id)
         if replica is None or replica.round is None:

@@ -38,6 +38,7 @@ from novacron.parsing.project_names import name_beside
 from novacron.tasks import conditions
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import hot_plug
@@ -109,7 +110,7 @@ class VmService:
             "accelerator_why": accelerator.why if accelerator else "no VM has been started yet",
         }
 
-    async def view(self, id: str) -> responses.Vm:
+    async def view(self, id: VmId) -> responses.Vm:
         """Return the details of one VM, with its disks, NICs and snapshots."""
         vm = self._inventory.get(id)
         conditions.show("VM", vm)

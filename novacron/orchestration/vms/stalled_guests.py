@@ -26,6 +26,7 @@ from novacron.pacing.retry import backoff_delay
 from novacron.tasks.kinds import holding_of
 from novacron.tasks.queue import Task
 from novacron.tasks.record import ENDED
+from novacron.units import VmId
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmConflictError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.pool_access import written_pools
@@ -77,12 +78,14 @@ class StalledGuests:
             "resume VMs after I/O errors",
             self._reconcile,
             keys=lambda: [one.id for one in host.power.all_guests() if one.disk_errors.failed],
-            watches=[watch_events(host.events, "vm", lambda one: self._if_failed(one.subject))],
+            watches=[
+                watch_events(host.events, "vm", lambda event: self._if_failed(VmId(event.subject)))
+            ],
             workers=UNLIMITED,
         )
         host.inventory.observers.append(self._forget_departed)
 
-    def _if_failed(self, id: str) -> list[str]:
+    def _if_failed(self, id: VmId) -> list[str]:
         return [id] if (guest := self._power.state(id).guest) and guest.disk_errors.failed else []
 
     def _forget_departed(self, before: Vm | None, after: Vm | None) -> None:
@@ -123,7 +126,7 @@ class StalledGuests:
         self.failed_at.setdefault(vm.id, {}).update(dict.fromkeys(pools, time.time()))
         return pools
 
-    async def _reconcile(self, id: str) -> float | None:
+    async def _reconcile(self, id: VmId) -> float | None:
         vm, guest = self._inventory.vms.get(id), self._power.state(id).guest
         if vm is None or guest is None or not guest.disk_errors.failed:
             return None

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.spec import Disk
 
 TAG: Final = "novacron"
@@ -22,7 +23,7 @@ MAX_CLOCK_SKEW_SECONDS: Final = 600
 
 class Backup(Record):
     id: str
-    vm_id: str
+    vm_id: VmId
     vm_name: str
     created_at: float
     files: Mapping[str, int]  # the size of each, by name
@@ -78,7 +79,7 @@ def _disk_prefix(disk: Disk) -> str:
 class StoredFile(Record):
     snapshot: str  # restic's id
     name: str
-    vm_id: str
+    vm_id: VmId
     created_at: float  # of the backup that stored it
 
 
@@ -131,7 +132,7 @@ def _from_tags(tags: Iterable[str]) -> Backup:
     files = (value.rpartition(":") for key, value in pairs if key == "file")
     return Backup(
         id=values["backup"],
-        vm_id=values["vm-id"],
+        vm_id=VmId(values["vm-id"]),
         vm_name=values["vm"],
         created_at=float(values["at"]),
         files={name: int(size) for name, _, size in files},

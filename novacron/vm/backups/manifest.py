@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from novacron.files.stored import Stored
+from novacron.units import VmId
 from novacron.vm.archive.members import ImageOrigin
 from novacron.vm.spec import Vm
 
@@ -19,7 +20,7 @@ class MediaFile(ImageOrigin):
 class Lineage(Stored):
     """What tells a VM from others of its name."""
 
-    id: str
+    id: VmId
     name: str
     ancestors: dict[str, float] = {}  # noqa: RUF012 - as in a VM's record
 

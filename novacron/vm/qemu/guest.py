@@ -17,6 +17,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.pacing import stalls
 from novacron.pacing.retry import backoff_delay
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.qemu import passed_devices
 from novacron.vm.qemu.activity import wait_while_active
@@ -80,7 +81,7 @@ class Guest:
 
     def __init__(
         self,
-        id: str,
+        id: VmId,
         name: str,
         process: Process,
         directory: Path,

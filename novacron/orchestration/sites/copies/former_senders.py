@@ -21,6 +21,7 @@ from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SiteCaller, Sites
 from novacron.orchestration.sites.pairing.trust import root_hashes
 from novacron.pacing.timeouts import hang_timeout
+from novacron.units import VmId
 
 ANSWER_SECONDS: Final = hang_timeout(5.0)
 
@@ -29,7 +30,7 @@ class FormerSenders:
     def __init__(self, cluster: ClusterRecords, sites: Sites) -> None:
         self._cluster, self._sites = cluster, sites
 
-    async def ask_about(self, pairing: Pairing, vm_id: str, generation: int = 0) -> None:
+    async def ask_about(self, pairing: Pairing, vm_id: VmId, generation: int = 0) -> None:
         """If an ended copy keeps *pairing* from sending a VM, record what its sender says now."""
         primary, copies = self._cluster.view(PRIMARIES).get(vm_id), self._cluster.view(COPIES)
         copy = succession.contesting(pairing, vm_id, primary, copies, generation)

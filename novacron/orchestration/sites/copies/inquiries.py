@@ -25,6 +25,7 @@ from novacron.orchestration.sites.copies.messages import (
 )
 from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES, Copy, copy_key
 from novacron.orchestration.sites.pairing.site_peers import SiteCaller, Sites
+from novacron.units import VmId
 
 HOLDER_SECONDS: Final = 10.0
 """Less than the partner waits, so that one slow holder puts only its own copies in doubt."""
@@ -71,7 +72,7 @@ class Inquiries:
 
     async def _ask_holder(
         self, copies: Sequence[Copy], inquiry: Inquiry
-    ) -> Mapping[str, CopyFinding]:
+    ) -> Mapping[VmId, CopyFinding]:
         first, rounds = copies[0], {copy.vm_id: inquiry.rounds[copy.vm_id] for copy in copies}
         request = HolderInquiry(pairing=first.pairing, rounds=rounds)
         try:

@@ -17,6 +17,7 @@ from novacron.orchestration.sites.copies.bounds import (
 )
 from novacron.orchestration.sites.copies.records import Policy
 from novacron.orchestration.sites.pairing.messages import MAX_ROOTS
+from novacron.units import VmId
 from novacron.vm.settings import TAG_PATTERN
 
 VM_ID_BYTES: Final = 36
@@ -25,7 +26,7 @@ MAX_OTHER_HOLDERS: Final = 32
 ROUND_SERVICE: Final = "site.round"
 """The stream of a round. It begins with the id of a VM that has just been offered."""
 
-VmId = Annotated[str, Field(pattern=r"^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")]
+SentVmId = Annotated[VmId, Field(pattern=r"^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")]
 Tag = Annotated[str, Field(pattern=TAG_PATTERN)]
 PoolName = Annotated[str, Field(pattern=POOL_PATTERN)]
 Generation = Annotated[int, Field(ge=0, lt=2**52)]
@@ -58,7 +59,7 @@ class Sender(PeerMessage):
 
 
 class OfCopy(Sender):
-    vm_id: VmId
+    vm_id: SentVmId
 
 
 class EndNotice(OfCopy):
@@ -72,7 +73,7 @@ class EndNotice(OfCopy):
 class Successor(PeerMessage):
     """A site that claims to have been given a VM, by the fingerprints of its CAs."""
 
-    vm_id: VmId
+    vm_id: SentVmId
     authorities: tuple[Word, ...] = Field(min_length=1, max_length=MAX_ROOTS)
 
 
@@ -161,7 +162,7 @@ class KeptRounds(PeerMessage):
 
 
 class Inquiry(PeerMessage):
-    rounds: dict[VmId, Word] = Field(max_length=1000)
+    rounds: dict[SentVmId, Word] = Field(max_length=1000)
     """The id of the latest round that the caller has sent of each VM."""
 
 
@@ -180,7 +181,7 @@ class CopyFinding(PeerMessage):
 
 
 class CopyFindings(PeerMessage):
-    copies: dict[VmId, CopyFinding] = Field(max_length=1000)
+    copies: dict[SentVmId, CopyFinding] = Field(max_length=1000)
 
 
 class CopyRef(PeerMessage):

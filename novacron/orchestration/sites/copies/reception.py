@@ -50,7 +50,7 @@ from novacron.orchestration.sites.pairing.site_peers import SiteCaller, Sites
 from novacron.orchestration.sites.rounds.frames import Channel, RoundInterruptedError
 from novacron.orchestration.sites.rounds.receiver import receive_round, refuse
 from novacron.parsing.project_names import project_of
-from novacron.units import MIB
+from novacron.units import MIB, VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnresponsiveError
 from novacron.vm.site_copies.manifest import Manifest
 from novacron.vm.spec import Image
@@ -123,7 +123,7 @@ class Reception:
             min_history_seconds=pairing.grants.min_history_seconds,
         )
 
-    async def _primary(self, vm_id: str) -> Primary | None:
+    async def _primary(self, vm_id: VmId) -> Primary | None:
         if vm_id in self._cluster.view(VMS):
             await self._cluster.refresh()  # It may just have left this site.
         return (await (await self._cluster.start()).read(PRIMARIES, vm_id))[0]
@@ -295,11 +295,11 @@ def parse_notes(manifest: Manifest) -> RoundNotes:
         ) from exc
 
 
-async def _read_vm_id(stream: ByteStream) -> str:
+async def _read_vm_id(stream: ByteStream) -> VmId:
     data = b""
     with trio.fail_after(HEADER_SECONDS):
         while len(data) < messages.VM_ID_BYTES:
             if not (piece := await stream.receive_some(messages.VM_ID_BYTES - len(data))):
                 raise trio.BrokenResourceError
             data += piece
-    return data.decode("ascii", "replace")
+    return VmId(data.decode("ascii", "replace"))

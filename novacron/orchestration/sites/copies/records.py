@@ -7,11 +7,12 @@ from typing import Any, Final
 
 from pydantic import Field
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import Collection, SharedRecord, VmCollection
 from novacron.parsing.project_names import DEFAULT_PROJECT
+from novacron.units import VmId
 
 
-def copy_key(pairing: str, vm_id: str) -> str:
+def copy_key(pairing: str, vm_id: VmId) -> str:
     """Return the key of a VM's copy. With the pairing, so that no partner can name another's."""
     return f"{pairing}/{vm_id}"
 
@@ -59,7 +60,7 @@ class Primary(SharedRecord):
     is_passed_on: bool = False
     """Whether the site of :attr:`pairing` has said that a third site runs the VM."""
     handover: Handover | None = None
-    start_after: tuple[str, ...] | None = None
+    start_after: tuple[VmId, ...] | None = None
     """Set while the VM has yet to start here: the ids of the VMs that start before it."""
     start_on: str = ""
     """The id of the node that it moves to first, because its copy's holder has no room."""
@@ -108,7 +109,7 @@ class Copy(SharedRecord):
     """The copy of a partner's VM. The key is :func:`copy_key`; only its holder has the rounds."""
 
     pairing: str
-    vm_id: str
+    vm_id: VmId
     name: str
     """The VM's full name at the other site, which means nothing here."""
     tags: tuple[str, ...] = ()
@@ -180,6 +181,6 @@ class StorageUse(SharedRecord):
     """What the places that are receiving a round may grow to."""
 
 
-PRIMARIES: Final = Collection("site-primaries", Primary)
+PRIMARIES: Final = VmCollection("site-primaries", Primary)
 COPIES: Final = Collection("site-copies", Copy)
 STORAGE_USE: Final = Collection("site-storage", StorageUse)

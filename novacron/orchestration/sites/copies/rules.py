@@ -16,6 +16,7 @@ from novacron.orchestration.sites.pairing.records import Grants, Pairing
 from novacron.parsing.project_names import project_of
 from novacron.parsing.text import format_size
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.storage.pool import LOCAL
@@ -143,7 +144,7 @@ def check_not_own(pairing: Pairing, name: str, primary: Primary | None, *, is_ow
 
 def check_uncontested(
     pairing: Pairing,
-    vm_id: str,
+    vm_id: VmId,
     primary: Primary | None,
     copies: Mapping[str, Copy],
     generation: int = 0,

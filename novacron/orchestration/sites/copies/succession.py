@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from novacron.orchestration.sites.copies.records import Copy, Primary, live_copies
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.trust import root_hashes
+from novacron.units import VmId
 
 
 def is_named(pairing: Pairing, authorities: Collection[str]) -> bool:
@@ -35,7 +36,7 @@ def may_send(pairing: Pairing, generation: int, copies: Sequence[Copy]) -> bool:
 
 def contesting(
     pairing: Pairing,
-    vm_id: str,
+    vm_id: VmId,
     primary: Primary | None,
     copies: Mapping[str, Copy],
     generation: int,

@@ -30,6 +30,7 @@ from novacron.orchestration.sites.recovery.adaptation import Adapted, Terms
 from novacron.orchestration.sites.recovery.inspection import Inspector
 from novacron.orchestration.sites.recovery.offers import check_may_start_here
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
 
@@ -41,7 +42,7 @@ class Admitted(Record):
     """Has all NICs."""
 
 
-def receipt_of(pairing: str, move: str, vm_id: str) -> str:
+def receipt_of(pairing: str, move: str, vm_id: VmId) -> str:
     """Return the key of a receipt, so that a partner can ask only about its own migrations."""
     return f"{pairing}/{vm_id}/{move}"
 
@@ -155,7 +156,7 @@ class SiteOrigin(Origin):
     def caller(self) -> str:
         return f"site:{self._name}"
 
-    def receipt(self, move: str, vm_id: str) -> str:
+    def receipt(self, move: str, vm_id: VmId) -> str:
         return receipt_of(self.site, move, vm_id)
 
     def mapping(self, offer: Offer) -> StorageMapping:

@@ -21,6 +21,7 @@ from novacron.orchestration.sites.copies.records import COPIES, Primary, copy_ke
 from novacron.orchestration.sites.recovery import core, return_protection
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.pacing.retry import RetryPolicy
+from novacron.units import VmId
 from novacron.vm.spec import Move, Vm
 
 POLL_SECONDS: Final = 0.1
@@ -44,7 +45,7 @@ class ArrivalRecords:
         if after is not None and _arrival_of(after):
             self.controller.enqueue(after.id)
 
-    async def _reconcile(self, id: str) -> float | None:
+    async def _reconcile(self, id: VmId) -> float | None:
         vm = self._inventory.vms.get(id)
         if vm is None or (move := _arrival_of(vm)) is None:
             return None

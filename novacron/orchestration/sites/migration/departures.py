@@ -32,6 +32,7 @@ from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.orchestration.sites.recovery.messages import Maps
 from novacron.orchestration.sites.recovery.primaries import check_may_start
 from novacron.tasks.queue import Task
+from novacron.units import VmId
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.live.mirroring import Mirror
@@ -197,13 +198,13 @@ class RouteToSite:
 
         await self._primaries.change(vm.id, offered)
 
-    async def call_off(self, vm_id: str, move: Move) -> None:
+    async def call_off(self, vm_id: VmId, move: Move) -> None:
         # First what needs no link. Without a quorum, `standby` asks the destination later.
         with contextlib.suppress(StateError):
             await self._primaries.change(vm_id, lambda old: old and core.kept(old, move.id))
         await WITHDRAW.call(self.peers, move.node, MigrationRef(move=move.id, id=vm_id))
 
-    async def has_taken(self, vm_id: str, move: Move) -> bool:
+    async def has_taken(self, vm_id: VmId, move: Move) -> bool:
         # The record also ends the wait for a node that is lost, after a promotion at either site.
         record = await self._hearing.settle(vm_id, move.id)
         if record is None or _is_undecided(record, move):
@@ -214,12 +215,12 @@ class RouteToSite:
     def warning(self, vm: Vm) -> str:
         return "; ".join(what_ends(self._primaries.cluster, [vm], self._target.pairing))
 
-    async def record_departure(self, vm_id: str, move: Move) -> None:
+    async def record_departure(self, vm_id: VmId, move: Move) -> None:
         record = await self._primaries.read(vm_id)
         if record is not None and _is_undecided(record, move):
             await self._hearing.hear(move.site, vm_id, core.answer(record, is_taken=True))
 
-    async def reclaim(self, vm_id: str, move: Move) -> bool:
+    async def reclaim(self, vm_id: VmId, move: Move) -> bool:
         def reclaimed(old: Primary | None) -> Primary | None:
             if old is None or not _is_undecided(old, move):
                 return old

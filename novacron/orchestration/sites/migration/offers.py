@@ -10,7 +10,7 @@ from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.sites.recovery.core import MAX_GENERATION
 from novacron.parsing.project_names import in_project, project_of
-from novacron.units import GIB
+from novacron.units import GIB, VmId
 from novacron.vm.devices.cdrom import without_iso
 from novacron.vm.devices.registry import required_images, validate_devices
 from novacron.vm.devices.seed import cloud_init_seed_disk
@@ -128,7 +128,7 @@ def local_offer(
     )
 
 
-def _local_disk(vm_id: str, disk: Disk, pool: str, home: str) -> Disk:
+def _local_disk(vm_id: VmId, disk: Disk, pool: str, home: str) -> Disk:
     if disk.kind == "seed":
         return cloud_init_seed_disk(vm_id, home).model_copy(update={"id": disk.id})
     disk = disk.model_copy(update={"pool": pool, "restoring": None})

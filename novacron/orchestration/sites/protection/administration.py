@@ -44,6 +44,7 @@ from novacron.parsing.project_names import project_of
 from novacron.record import Record
 from novacron.tasks import conditions
 from novacron.tasks.references import best_matches, find
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.spec import Vm
@@ -60,7 +61,7 @@ MAX_NAMED_VMS: Final = 1000
 
 class _Found(Record):
     pairing: Pairing
-    vm_id: str
+    vm_id: VmId
     name: str
     is_held_here: bool
 
@@ -227,7 +228,7 @@ class Administration:
             "dry_run": request.dry_run,
         }
 
-    def _select(self, request: SelectForSite, names: Mapping[str, str]) -> Selection:
+    def _select(self, request: SelectForSite, names: Mapping[VmId, str]) -> Selection:
         known = {id: (id, name) for id, name in names.items()}
         vms = dict(
             find(one, known, lambda vm: vm[1], "VM", "novacron vm list") for one in request.vms
@@ -387,7 +388,7 @@ def _check_removed(
     before: Sequence[Protection],
     after: Sequence[Protection],
     chosen: Selection,
-    known: Mapping[str, KnownVm],
+    known: Mapping[VmId, KnownVm],
 ) -> None:
     """Refuse what would change nothing, or the operator would believe that the rounds have ended."""
     for id, name in chosen.vms.items():

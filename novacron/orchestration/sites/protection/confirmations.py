@@ -20,6 +20,7 @@ from novacron.orchestration.sites.copies.messages import (
 from novacron.orchestration.sites.pairing.records import PAIRINGS, Pairing
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, Sites
 from novacron.orchestration.sites.protection.sender import Sender
+from novacron.units import VmId
 from novacron.vm.errors import VmError, VmNotFoundError
 
 INTERVAL_SECONDS: Final = 10.0
@@ -50,7 +51,7 @@ class Confirmations:
             return None
         pending, interval = self._sender.latest_rounds(pairing_id), INTERVAL_SECONDS
 
-        def note(vm_id: str, finding: CopyFinding) -> None:
+        def note(vm_id: VmId, finding: CopyFinding) -> None:
             self._sender.note_finding(pairing, vm_id, pending.pop(vm_id), finding)
 
         try:
@@ -67,12 +68,14 @@ class Confirmations:
                 note(vm_id, unchecked(exc))
         return interval
 
-    async def _confirm(self, pairing: Pairing, rounds: dict[str, str]) -> Mapping[str, CopyFinding]:
+    async def _confirm(
+        self, pairing: Pairing, rounds: dict[VmId, str]
+    ) -> Mapping[VmId, CopyFinding]:
         peers, inquiry = self._sites.peers(pairing.id), Inquiry(rounds=rounds)
         found = await CONFIRM.call(peers, ANY_NODE, inquiry, timeout_seconds=ANSWER_SECONDS)
         return {vm_id: found.copies.get(vm_id, CopyFinding()) for vm_id in rounds}
 
-    async def _list(self, pairing: Pairing, vm_id: str) -> CopyFinding:
+    async def _list(self, pairing: Pairing, vm_id: VmId) -> CopyFinding:
         peers, request = self._sites.peers(pairing.id), OfCopy(vm_id=vm_id)
         try:
             kept = await LIST.call(peers, ANY_NODE, request, timeout_seconds=ANSWER_SECONDS)

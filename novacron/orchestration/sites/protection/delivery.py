@@ -42,6 +42,7 @@ from novacron.orchestration.sites.rounds.sender import RoundSender, SentRound
 from novacron.orchestration.spec_versions import check_spec_supported
 from novacron.pacing.rates import Bucket
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.archive.members import portable_spec
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
@@ -49,7 +50,7 @@ from novacron.vm.versions import SITES_SPEC_VERSION, required_version
 
 CALL_SECONDS: Final = 45.0
 
-SupersededListener = Callable[[str, str, int], Awaitable[None]]
+SupersededListener = Callable[[str, VmId, int], Awaitable[None]]
 """Takes the pairing, the VM's id and the generation at which that site says it is the primary."""
 
 
@@ -70,7 +71,7 @@ class Delivery:
         """By site and node: a spec version that the node is known to support."""
         self.on_superseded: list[SupersededListener] = []
 
-    def _generation(self, vm_id: str) -> int:
+    def _generation(self, vm_id: VmId) -> int:
         primary = self._cluster.view(PRIMARIES).get(vm_id)
         return primary.generation if primary else 0
 
@@ -182,10 +183,12 @@ class Delivery:
             )
         return accepted
 
-    async def untrack(self, pairing: str, vm_id: str) -> None:
+    async def untrack(self, pairing: str, vm_id: VmId) -> None:
         await self._rounds.untrack(vm_id, pairing)
 
-    async def end(self, pairing: str, vm_id: str, primary: Primary | None, *, exists: bool) -> None:
+    async def end(
+        self, pairing: str, vm_id: VmId, primary: Primary | None, *, exists: bool
+    ) -> None:
         """Tell the other site that no more rounds come, and why. Raises NovaCronError."""
         self._holders.pop(copy_key(pairing, vm_id), None)
         if primary is None or primary.is_here:

@@ -10,6 +10,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.identity.census import away_vms, take_census
 from novacron.orchestration.identity.core import KnownVm
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.spec import Vm
 
 
@@ -27,11 +28,11 @@ class KnownVms:
     def __init__(self, host: Host, context: NodeContext) -> None:
         self._local, self._own, self._cluster = host.inventory.vms, context.own, context.cluster
 
-    def all(self) -> Mapping[str, KnownVm]:
+    def all(self) -> Mapping[VmId, KnownVm]:
         """Return the VMs by id, also those of nodes that are down. It visits every VM."""
         return take_census(self._cluster, self._own, self._local).vms
 
-    def away(self, here: Mapping[str, KnownVm]) -> dict[str, AwayVm]:
+    def away(self, here: Mapping[VmId, KnownVm]) -> dict[VmId, AwayVm]:
         """Return the VMs of other sites by id, except those whose name a VM *here* has taken."""
         taken = {vm.name.lower(): id for id, vm in here.items()}
         found = {}
@@ -42,10 +43,10 @@ class KnownVms:
                 found[id] = AwayVm(id, vm.name, vm.pairing, networks, mark)
         return found
 
-    def names(self, here: Mapping[str, KnownVm]) -> dict[str, str]:
+    def names(self, here: Mapping[VmId, KnownVm]) -> dict[VmId, str]:
         """Return the names that a protection may give, by id: it also waits for a VM to return."""
         return {id: vm.name for found in (self.away(here), here) for id, vm in found.items()}
 
-    def spec(self, id: str) -> Vm:
+    def spec(self, id: VmId) -> Vm:
         """Raises VmUnavailableError if a later release has written it."""
         return self._local.get(id) or self._cluster.view(VMS)[id].vm()

@@ -10,6 +10,7 @@ from pydantic import Field
 from novacron.cluster.collections.collection import Collection, SharedRecord
 from novacron.orchestration.sites.copies.records import Policy
 from novacron.parsing.project_names import project_of
+from novacron.units import VmId
 
 RETURN_PREFIX: Final = "return-"
 """Begins the name of a protection that a site makes by itself, for the VMs that have come to it."""
@@ -20,7 +21,7 @@ class Protection(SharedRecord):
 
     name: str
     pairing: str
-    vms: dict[str, str] = Field(default_factory=dict)
+    vms: dict[VmId, str] = Field(default_factory=dict)
     """The name that each VM had, by id."""
     tags: tuple[str, ...] = ()
     """Also covers the VMs that have one of these, now or later."""
@@ -37,7 +38,7 @@ class Protection(SharedRecord):
     def key(self) -> str:
         return protection_key(self.pairing, self.name)
 
-    def covers(self, vm_id: str, vm_name: str, tags: Iterable[str]) -> bool:
+    def covers(self, vm_id: VmId, vm_name: str, tags: Iterable[str]) -> bool:
         if vm_id in self.vms:
             return True
         return self.project in ("", project_of(vm_name)) and any(tag in self.tags for tag in tags)
@@ -48,7 +49,7 @@ def protection_key(pairing: str, name: str) -> str:
 
 
 def protections_of(
-    protections: Iterable[Protection], vm_id: str, vm_name: str, tags: Iterable[str]
+    protections: Iterable[Protection], vm_id: VmId, vm_name: str, tags: Iterable[str]
 ) -> dict[str, Protection]:
     """Return the protection that applies to a VM, by pairing.
 
@@ -79,7 +80,7 @@ class Progress(SharedRecord):
     """
 
     pairing: str
-    vm_id: str
+    vm_id: VmId
     name: str
     node: str
     """The id of the node that wrote it."""

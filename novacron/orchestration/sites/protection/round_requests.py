@@ -12,6 +12,7 @@ from novacron.orchestration.sites.pairing.errors import cause_of
 from novacron.orchestration.sites.protection.records import PROTECTIONS
 from novacron.orchestration.sites.protection.sender import Sender
 from novacron.pacing.timeouts import hang_timeout
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -22,7 +23,7 @@ NODE_SECONDS: Final = hang_timeout(5.0)
 
 class RoundRequest(PeerMessage):
     pairing: str
-    vm_ids: tuple[str, ...]
+    vm_ids: tuple[VmId, ...]
     protection: str
     """The key of the protection that may just have been saved."""
 

@@ -15,12 +15,13 @@ from novacron.orchestration.sites.protection.records import Protection, protecti
 from novacron.orchestration.sites.protection.requests import ProtectVms
 from novacron.parsing.project_names import project_of
 from novacron.record import Record
+from novacron.units import VmId
 
 DEFAULT_POLICY: Final = Policy(every_seconds=300, keep_seconds=86_400)
 
 
 class Selection(Record):
-    vms: Mapping[str, str]
+    vms: Mapping[VmId, str]
     """Names by id."""
     tags: Sequence[str]
     project: str
@@ -50,11 +51,11 @@ def followed(
 
 
 def uncovered(
-    existing: Sequence[Protection], selection: Selection, known: Mapping[str, KnownVm]
+    existing: Sequence[Protection], selection: Selection, known: Mapping[VmId, KnownVm]
 ) -> tuple[Selection, Protection | None]:
     """Return the part of *selection* that has no protection, and the first one of the rest."""
 
-    def of_vm(id: str) -> Protection | None:
+    def of_vm(id: VmId) -> Protection | None:
         if id in known:
             return applying(existing, known[id])
         return next((one for one in existing if id in one.vms), None)

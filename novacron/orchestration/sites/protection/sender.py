@@ -40,7 +40,7 @@ from novacron.orchestration.sites.rounds.sender import RoundDisplacedError
 from novacron.orchestration.watches import watch_events
 from novacron.pacing.rates import Bucket
 from novacron.pacing.retry import backoff_delay
-from novacron.units import MIB
+from novacron.units import MIB, VmId
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
 
@@ -109,7 +109,7 @@ class Sender:
             self._reconcile,
             keys=self._all_keys,
             watches=[
-                watch_events(host.events, "vm", lambda event: self._keys_of(event.subject)),
+                watch_events(host.events, "vm", lambda event: self._keys_of(VmId(event.subject))),
                 cluster.watch(PROTECTIONS, lambda key: self._all_keys()),
                 cluster.watch(PAIRINGS, lambda key: self._all_keys()),
                 cluster.watch(PRIMARIES, self._keys_of),
@@ -132,7 +132,7 @@ class Sender:
                 schedule.not_before, schedule.failures = -inf, 0
                 self.controller.enqueue(key)
 
-    def request_round(self, pairing: str, vm_id: str) -> float | None:
+    def request_round(self, pairing: str, vm_id: VmId) -> float | None:
         """Make a round due, and return :attr:`Progress.requested_at`. None: this node sends none."""
         key = copy_key(pairing, vm_id)
         if (duty := self._duty(key)) is None:
@@ -149,12 +149,12 @@ class Sender:
         self._record(schedule, requested_at=max(time.time(), least), **changes)
         self.controller.enqueue(copy_key(progress.pairing, progress.vm_id))
 
-    def latest_rounds(self, pairing: str) -> dict[str, str]:
+    def latest_rounds(self, pairing: str) -> dict[VmId, str]:
         """Return the round that a site should have of each local VM, by the VM's id."""
         known = (schedule.progress for schedule in self._schedules.values())
         return {one.vm_id: one.round for one in known if one.pairing == pairing and one.round}
 
-    def note_finding(self, pairing: Pairing, vm_id: str, asked: str, finding: CopyFinding) -> None:
+    def note_finding(self, pairing: Pairing, vm_id: VmId, asked: str, finding: CopyFinding) -> None:
         """Record what the site has said about the round *asked*, and send what it lacks."""
         key, site = copy_key(pairing.id, vm_id), pairing.name
         schedule, duty = self._schedules.get(key), self._duty(key)
@@ -199,7 +199,7 @@ class Sender:
         recorded = {one.vm_id for one in self.progress().values() if one.node == self._own.id}
         return [key for id in {*self._vms, *recorded} for key in self._keys_of(id)]
 
-    def _keys_of(self, vm_id: str) -> Iterable[str]:
+    def _keys_of(self, vm_id: VmId) -> Iterable[str]:
         vm, recorded = self._vms.get(vm_id), self._cluster.view(PROGRESS)
         protected = self._protections(vm) if vm else {}
         pairings = {*protected, *(one.id for one in self._cluster.view(PAIRINGS).values())}
@@ -215,13 +215,13 @@ class Sender:
     def _pairing(self, id: str) -> Pairing | None:
         return next((one for one in self._cluster.view(PAIRINGS).values() if one.id == id), None)
 
-    def _is_primary(self, vm_id: str) -> bool:
+    def _is_primary(self, vm_id: VmId) -> bool:
         primary = self._cluster.view(PRIMARIES).get(vm_id)
         return primary is None or primary.is_here
 
     def _duty(self, key: str) -> tuple[Protection, Vm] | None:
         """Return the protection and the VM, if it is for this node to send the copy's rounds."""
-        pairing, _, vm_id = key.partition("/")
+        pairing, vm_id = _split(key)
         vm = self._vms.get(vm_id)
         if vm is None or vm.is_migrating or not self._is_primary(vm_id):
             return None
@@ -276,7 +276,7 @@ class Sender:
                     report_error(exc, f"copy {duty[1].name}")
         return 0.0
 
-    async def run_round(self, pairing: str, vm_id: str) -> Progress:
+    async def run_round(self, pairing: str, vm_id: VmId) -> Progress:
         """Send a round of a local VM as it is now, and return once the other site has it.
 
         It displaces a round that is under way, and waits for no other VM's. Raises NovaCronError.
@@ -297,7 +297,7 @@ class Sender:
             self.controller.enqueue(key)  # After a failure, the next round is due sooner.
         return schedule.progress
 
-    def _no_duty_error(self, vm_id: str) -> RoundDisplacedError:
+    def _no_duty_error(self, vm_id: VmId) -> RoundDisplacedError:
         vm = self._vms.get(vm_id)
         return RoundDisplacedError(
             f"{self._own.name} sends no round of {vm.name if vm else vm_id}",
@@ -440,7 +440,7 @@ class Sender:
         self._schedules.pop(key, None)
         if not self._cluster.is_synchronized:
             return None  # The reload lists the key again.
-        pairing_id, _, vm_id = key.partition("/")
+        pairing_id, vm_id = _split(key)
         collections, pairing = await self._cluster.start(), self._pairing(pairing_id)
         progress, _ = await collections.read(PROGRESS, key)
         if progress is None and schedule is None:
@@ -466,3 +466,9 @@ class Sender:
         if (vm := self._vms.get(vm_id)) and pairing is not None:
             self._events.publish("vm", vm.id, vm.name, site=pairing.name, copy="ended")
         return None
+
+
+def _split(key: str) -> tuple[str, VmId]:
+    """Return the ids of the pairing and the VM in one of the controller's keys."""
+    pairing, _, vm_id = key.partition("/")
+    return pairing, VmId(vm_id)

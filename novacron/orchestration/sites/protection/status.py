@@ -31,6 +31,7 @@ from novacron.orchestration.sites.protection.records import (
 )
 from novacron.parsing.text import format_size
 from novacron.tasks import conditions
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -145,7 +146,7 @@ class SiteReport:
         protection: Protection,
         covered: Covered,
         progress: Mapping[str, Progress],
-        names: Mapping[str, str],
+        names: Mapping[VmId, str],
     ) -> responses.SiteProtection:
         conditions.show("protection", protection)
         own: list[Progress] = []
@@ -315,7 +316,7 @@ class SiteReport:
         return "late", "no round has arrived; `novacron site status` at that site says why"
 
 
-def _covered(protections: Sequence[Protection], here: Mapping[str, KnownVm]) -> Covered:
+def _covered(protections: Sequence[Protection], here: Mapping[VmId, KnownVm]) -> Covered:
     covered = defaultdict(list)
     for vm in sorted(here.values(), key=lambda one: one.name.lower()):
         for protection in protections_of(protections, vm.id, vm.name, vm.tags).values():
@@ -327,7 +328,7 @@ def _namesakes(
     pairing: Pairing,
     protections: Iterable[Protection],
     covered: Covered,
-    names: Mapping[str, str],
+    names: Mapping[VmId, str],
     away: Iterable[AwayVm],
 ) -> Iterator[str]:
     """A VM that was created under the name of a deleted one looks protected, but is not."""

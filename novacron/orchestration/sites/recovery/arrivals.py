@@ -25,6 +25,7 @@ from novacron.orchestration.sites.recovery.steps import NodeSteps, Running, for_
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import UndoStep
+from novacron.units import VmId
 from novacron.vm.errors import VmError, VmNotFoundError
 
 POLL_SECONDS: Final = 0.25
@@ -46,7 +47,7 @@ class Order(Record):
     running: tuple[str, ...] | None = None
     is_whole: bool = False
     """Whether no VM comes unless all can come and start, as in a partner's switch."""
-    rounds: dict[str, str] | None = None
+    rounds: dict[VmId, str] | None = None
     protects_back: bool = True
     """A protection lets the other site stop the VM, so none is added if that may be hostile."""
     maps: Maps = Maps()
@@ -144,7 +145,7 @@ class Arrivals:
         return [*lost, *await self._inspect(order, locked, ends_tests=True)]
 
     async def _install(
-        self, task: TaskContext, order: Order, coming: list[Finding], outcomes: dict[str, Outcome]
+        self, task: TaskContext, order: Order, coming: list[Finding], outcomes: dict[VmId, Outcome]
     ) -> None:
         await self._steps.will_use(task, [one.holder for one in coming])
         parent, paused = self._steps.parent(task), dict[str, Running]()
@@ -213,7 +214,7 @@ class Arrivals:
                     one.id, lambda old: old and old.model_copy(update={"start_after": None})
                 )
 
-    async def _record_arrival(self, ids: list[str], token: str) -> None:
+    async def _record_arrival(self, ids: list[VmId], token: str) -> None:
         """Without it, a later promotion would take a deleted VM for one that has failed to come."""
 
         def arrived(id: str, old: Primary | None) -> Primary:
@@ -226,7 +227,7 @@ class Arrivals:
                 await self._primaries.change_all(ids[first : first + MAX_SWITCHED_VMS], arrived)
 
     async def _wait_started(
-        self, task: TaskContext, token: str, outcomes: dict[str, Outcome]
+        self, task: TaskContext, token: str, outcomes: dict[VmId, Outcome]
     ) -> None:
         starting = {
             id
@@ -239,9 +240,9 @@ class Arrivals:
 
     async def wait_started(
         self, task: TaskContext, starting: Collection[Outcome]
-    ) -> dict[str, Outcome]:
+    ) -> dict[VmId, Outcome]:
         """Wait for the nodes, which start the VMs in order by their records."""
-        waiting, found = {one.id: one for one in starting}, dict[str, Outcome]()
+        waiting, found = {one.id: one for one in starting}, dict[VmId, Outcome]()
         deadline = trio.current_time() + START_SECONDS
         while waiting:
             task.progress("starting the VMs", len(found), len(starting), "VMs")

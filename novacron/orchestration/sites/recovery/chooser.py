@@ -18,19 +18,20 @@ from novacron.orchestration.sites.recovery.primaries import Primaries
 from novacron.orchestration.sites.recovery.requests import CopySelection
 from novacron.orchestration.sites.recovery.selection import Candidate, select_with_namesakes
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 
 
 class Chosen(Record):
     copies: list[Copy]
     left_out: list[Outcome]
-    offered: dict[str, Primary]
+    offered: dict[VmId, Primary]
     """This site's own VMs that it has offered without an answer, by id."""
     named: Collection[str]
     """The ids of the VMs that the request names one by one."""
-    doubts: dict[str, Doubt]
+    doubts: dict[VmId, Doubt]
     """What speaks against some of the named copies, by the VM's id."""
-    notes: dict[str, list[str]]
+    notes: dict[VmId, list[str]]
     has_present: bool
     """Whether a VM is left out because this site has it already."""
 
@@ -39,7 +40,7 @@ class Chosen(Record):
         if not (self.copies or self.offered or self.has_present):
             raise _nothing_left_error(self.report([]))
 
-    def outcome(self, id: str, state: Literal["skipped", "failed"], why: str) -> Outcome:
+    def outcome(self, id: VmId, state: Literal["skipped", "failed"], why: str) -> Outcome:
         if id in self.offered:
             return Outcome(id=id, name=self.offered[id].name, state=state, why=why)
         return eligibility.left_out(next(one for one in self.copies if one.vm_id == id), state, why)

@@ -15,6 +15,7 @@ from novacron.orchestration.sites.copies.records import Copy, Primary
 from novacron.orchestration.sites.recovery.messages import Outcome
 from novacron.orchestration.sites.recovery.selection import Selected
 from novacron.record import Record
+from novacron.units import VmId
 
 _ENDINGS: Final = {
     "deleted": "it was deleted at site {site}",
@@ -32,7 +33,7 @@ class Doubt(Record):
 
 
 class Knowledge(Record):
-    primaries: Mapping[str, Primary]
+    primaries: Mapping[VmId, Primary]
     sites: Mapping[str, str]
     """The names of the sites, by pairing."""
     at: float = inf
@@ -87,7 +88,7 @@ def newest_of_each_vm(copies: Sequence[Copy], at: float) -> list[Copy]:
 
 def notes_on_others(
     newest: Iterable[Copy], copies: Iterable[Copy], known: Knowledge
-) -> dict[str, list[str]]:
+) -> dict[VmId, list[str]]:
     """Return, by the VM's id, a note on each of *copies* that has lost to one of *newest*."""
     winners, notes = {copy.vm_id: copy for copy in newest}, defaultdict(list)
     for copy in copies:

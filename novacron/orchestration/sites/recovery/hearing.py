@@ -27,6 +27,7 @@ from novacron.orchestration.sites.recovery import core, messages
 from novacron.orchestration.sites.recovery.core import Claim
 from novacron.orchestration.sites.recovery.primaries import Primaries, check_may_start, site_name
 from novacron.pacing.retry import RetryPolicy
+from novacron.units import VmId
 from novacron.vm.errors import VmError, VmInvalidError
 from novacron.vm.spec import Vm
 
@@ -124,7 +125,7 @@ class Hearing:
                 return False
         return True
 
-    def _note(self, pairing: str, id: str, claim: Claim) -> bool:
+    def _note(self, pairing: str, id: VmId, claim: Claim) -> bool:
         """Return whether *claim* is news, and obey a loss before it is saved."""
         old = self.primaries.all().get(id)
         new = self._after(pairing, id, claim, old)
@@ -137,7 +138,7 @@ class Hearing:
                 notify(id)
         return True
 
-    def _after(self, pairing: str, id: str, claim: Claim, old: Primary | None) -> Primary | None:
+    def _after(self, pairing: str, id: VmId, claim: Claim, old: Primary | None) -> Primary | None:
         """A site has a say only about the VMs that it was given, or is sent copies of."""
         try:
             _check_generations(claim, old)
@@ -153,7 +154,7 @@ class Hearing:
         has_say = (progress is not None or is_offered) if old.is_here else old.pairing == pairing
         return core.heard(old, pairing, claim, time.time()) if has_say else old
 
-    async def hear(self, pairing: str, id: str, claim: Claim) -> Primary | None:
+    async def hear(self, pairing: str, id: VmId, claim: Claim) -> Primary | None:
         before = self.primaries.all().get(id)
         record = await self.primaries.change(id, partial(self._after, pairing, id, claim))
         self.primaries.unsaved.pop(id, None)
@@ -176,7 +177,7 @@ class Hearing:
         is_away = record is not None and not record.is_here
         return locks.after_departure(copy, pairing) if copy and is_away else copy
 
-    async def settle(self, id: str, token: str) -> Primary | None:
+    async def settle(self, id: VmId, token: str) -> Primary | None:
         """End the switch *token* of a VM: it stays here unless the other site has taken it.
 
         Raises NovaCronError if it was offered, and that site does not answer.

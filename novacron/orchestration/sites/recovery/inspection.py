@@ -35,6 +35,7 @@ from novacron.parsing.project_names import project_of
 from novacron.parsing.text import format_size
 from novacron.record import Record
 from novacron.tasks.traits import Holding, Traits
+from novacron.units import VmId
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.site_copies.copy import SiteCopy
@@ -87,7 +88,7 @@ class Inspect(PeerMessage):
 
 class Finding(PeerMessage):
     key: str
-    id: str
+    id: VmId
     name: str
     node: str
     node_name: str
@@ -411,7 +412,7 @@ class Inspector:
         last = early[-1]
         return last.id, min(last.received_at, max(0.0, last.taken_at - copy.clock_offset_seconds))
 
-    def check_absent(self, id: str, name: str) -> None:
+    def check_absent(self, id: VmId, name: str) -> None:
         """Raise VmConflictError if a node of this site has the VM, also one that is down."""
         record = self._cluster.view(VMS).get(id)
         if id in self._host.inventory.vms or record is not None:

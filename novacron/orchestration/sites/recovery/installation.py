@@ -26,6 +26,7 @@ from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.archive import installation
 from novacron.vm.archive.installation import UnpackedVm
 from novacron.vm.errors import VmConflictError
@@ -150,10 +151,10 @@ class Unpacker:
             await installation.remove_unpacked(host.pools, pool, undo.media_id)
         await host.hypervisor.remove_directory(undo.id)
 
-    async def release_nics(self, id: str) -> None:
+    async def release_nics(self, id: VmId) -> None:
         await self._reservations.release_forgotten(id)
 
-    async def detach_from_copy(self, id: str) -> None:
+    async def detach_from_copy(self, id: VmId) -> None:
         """Have the disks read in what they still share with the copy."""
         if vm := self._host.inventory.vms.get(id):
             await self._vms.overlays.merge_if_needed(vm)

@@ -11,6 +11,7 @@ from novacron.orchestration.requests import FullName
 from novacron.orchestration.sites.copies.bounds import MAX_MAPPINGS
 from novacron.orchestration.sites.copies.messages import PoolName
 from novacron.orchestration.sites.recovery.core import MAX_GENERATION, Claim
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 MAX_SWITCHED_VMS: Final = 100
 """What one write to the cluster state holds, so that a site takes all VMs of a switch or none."""
 
-VmId = Annotated[str, Field(pattern=r"^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")]
+SentVmId = Annotated[VmId, Field(pattern=r"^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")]
 Token = Annotated[str, Field(pattern=r"^[0-9a-f-]{1,64}$")]
 
 
@@ -34,7 +35,7 @@ class Maps(PeerMessage):
 class Outcome(PeerMessage):
     """What happened to one VM, or would."""
 
-    id: str
+    id: VmId
     name: str
     node: str = ""
     copied_at: float | None = None
@@ -78,12 +79,12 @@ class Question(PeerMessage):
 
 class Claims(PeerMessage):
     digest: str = Field("", max_length=64)
-    claims: dict[VmId, Claim] = Field(default_factory=dict)
+    claims: dict[SentVmId, Claim] = Field(default_factory=dict)
     """Empty if the digest is the known one."""
 
 
 class OfferedVm(PeerMessage):
-    id: VmId
+    id: SentVmId
     runs: bool
     round: str = Field("", max_length=128)
     """The round that was sent after the guest had stopped. Empty in a check."""
@@ -108,7 +109,7 @@ class Answer(PeerMessage):
 
 
 class Withdrawal(PeerMessage):
-    id: VmId
+    id: SentVmId
     offer: Claim
 
 
@@ -118,7 +119,7 @@ class WantedVms(PeerMessage):
 
 
 class FoundVms(PeerMessage):
-    ids: tuple[VmId, ...] = ()
+    ids: tuple[SentVmId, ...] = ()
 
 
 FIND: Final = PeerCall("site.find_vms", WantedVms, FoundVms)

@@ -20,6 +20,7 @@ from novacron.orchestration.sites.recovery.messages import Answer, Offer, Outcom
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import ENDED, TaskArguments
 from novacron.tasks.traits import Traits
+from novacron.units import VmId
 from novacron.vm.errors import ProjectRuleError, VmConflictError, VmNotFoundError
 
 WAIT_SECONDS: Final = 2.0
@@ -157,9 +158,9 @@ class Offers:
         return Outcome(id=id, name=copy.name, node=copy.holder_name, state=state)
 
     async def _decide(
-        self, offer: Offer, copies: dict[str, Copy], records: dict[str, Primary]
+        self, offer: Offer, copies: dict[VmId, Copy], records: dict[VmId, Primary]
     ) -> None:
-        def take(id: str, old: Primary | None) -> Primary:
+        def take(id: VmId, old: Primary | None) -> Primary:
             copy = copies[id]
             new = core.taken(old, records[id], copy.pairing, offer.generation)
             if new is None or offer.generation <= copy.generation:

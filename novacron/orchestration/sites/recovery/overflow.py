@@ -18,6 +18,7 @@ from novacron.placement.hosts import CPUS, MEMORY, Need, disk
 from novacron.record import Record
 from novacron.tasks.queue import Tasks
 from novacron.tasks.record import check_done
+from novacron.units import VmId
 from novacron.vm.spec import Vm
 
 
@@ -34,7 +35,7 @@ class Overflow:
     def __init__(self, tasks: Tasks, nodes: NodeServices, source: MigrationSource) -> None:
         self._tasks, self._nodes, self._source = tasks, nodes, source
 
-    async def place(self, crowded: Sequence[Vm], staying: Sequence[Staying]) -> dict[str, Node]:
+    async def place(self, crowded: Sequence[Vm], staying: Sequence[Staying]) -> dict[VmId, Node]:
         """Return a node for each of *crowded* that fits on one beside *staying*, by the VM's id."""
         neighbours, own = await self._nodes.neighbours.query_all(), await self._nodes.own.status()
         hosts = [host_of(own, self._nodes.local_vms.list()), *map(host_of_neighbour, neighbours)]

@@ -11,6 +11,7 @@ from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.sites.copies.records import PRIMARIES, Primary
 from novacron.orchestration.sites.pairing.records import PAIRINGS
 from novacron.orchestration.sites.recovery import core
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
 
@@ -21,13 +22,13 @@ COMMIT_ATTEMPTS: Final = 8
 class Primaries:
     def __init__(self, cluster: ClusterRecords) -> None:
         self.cluster = cluster
-        self.unsaved: dict[str, Primary] = {}
+        self.unsaved: dict[VmId, Primary] = {}
         """What this node has heard, but cannot save for lack of a quorum. It obeys that at once."""
 
-    def all(self) -> Mapping[str, Primary]:
+    def all(self) -> Mapping[VmId, Primary]:
         return self.cluster.view(PRIMARIES)
 
-    def of(self, id: str) -> Primary | None:
+    def of(self, id: VmId) -> Primary | None:
         """Return a VM's record, which may be stale."""
         return self.unsaved.get(id) or self.all().get(id)
 
@@ -46,7 +47,7 @@ class Primaries:
         return await (await self.cluster.start()).update(PRIMARIES, id, change)
 
     async def change_all(
-        self, ids: list[str], change: Callable[[str, Primary | None], Primary]
+        self, ids: list[VmId], change: Callable[[VmId, Primary | None], Primary]
     ) -> None:
         """Change the records of up to 100 VMs, all or none; *change* may raise to refuse."""
         collections = await self.cluster.start()

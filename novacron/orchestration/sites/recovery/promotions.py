@@ -22,6 +22,7 @@ from novacron.orchestration.sites.recovery.search import PartnerSearch
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Traits
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError
 
 
@@ -102,7 +103,7 @@ class Promotions:
             result=result_of(everything, [*warnings, *silent, *notes], dry_run=request.dry_run)
         )
 
-    def _advise_protection(self, copies: dict[str, Copy], outcomes: list[Outcome]) -> list[str]:
+    def _advise_protection(self, copies: dict[VmId, Copy], outcomes: list[Outcome]) -> list[str]:
         names = defaultdict(list)
         for one in (one for one in outcomes if one.state != "failed"):
             names[site_name(self._primaries.cluster, copies[one.id].pairing)].append(one.name)
@@ -142,9 +143,9 @@ class Promotions:
         return chosen, [f"{error.why}; a promotion needs --force" for error in errors.values()]
 
     async def _decide(
-        self, copies: dict[str, Copy], pairings: set[str], records: dict[str, Primary]
+        self, copies: dict[VmId, Copy], pairings: set[str], records: dict[VmId, Primary]
     ) -> None:
-        def promote(id: str, old: Primary | None) -> Primary:
+        def promote(id: VmId, old: Primary | None) -> Primary:
             copy = copies[id]
             return core.promoted(old, records[id], copy.pairing, copy.generation, time.time())
 
@@ -155,13 +156,13 @@ class Promotions:
         await self._hearing.announce(pairings)
 
 
-def _senders(chosen: Chosen) -> dict[str, str]:
+def _senders(chosen: Chosen) -> dict[VmId, str]:
     """Return, by id, the pairing with the site that each VM is taken from."""
     offered = {id: one.handover.pairing for id, one in chosen.offered.items() if one.handover}
     return {copy.vm_id: copy.pairing for copy in chosen.copies} | offered
 
 
-def _without_moved(chosen: Chosen, elsewhere: Mapping[str, str], *, force: bool) -> Chosen:
+def _without_moved(chosen: Chosen, elsewhere: Mapping[VmId, str], *, force: bool) -> Chosen:
     """A third site does not hear of the promotion, and so never stops its VM.
 
     That is why --force, which may be meant for the sender, overrules it only for a named VM.

@@ -26,6 +26,7 @@ from novacron.orchestration.sites.protection.records import (
 )
 from novacron.orchestration.sites.recovery.messages import Maps
 from novacron.orchestration.sites.rounds.sender import RoundSender
+from novacron.units import VmId
 from novacron.vm.spec import Vm
 
 _ANY_POLICY: Final = Policy(every_seconds=3600, keep_seconds=86400)
@@ -84,7 +85,7 @@ async def seed(
             await rounds.seed(vm.id, record.pairing, found[0], record.round, limit_bytes=found[1])
 
 
-async def _end_earlier_copy(cluster: ClusterRecords, vm_id: str, record: Primary) -> None:
+async def _end_earlier_copy(cluster: ClusterRecords, vm_id: VmId, record: Primary) -> None:
     """The copy that once brought the VM here must not pass for current. A new round resumes it."""
 
     def ended(old: Copy | None) -> Copy | None:
@@ -102,7 +103,7 @@ def unprotected(cluster: ClusterRecords, vm: Vm) -> Vm:
     return vm.model_copy(update={"tags": tuple(tag for tag in vm.tags if tag not in protected)})
 
 
-async def end(cluster: ClusterRecords, vm_id: str) -> None:
+async def end(cluster: ClusterRecords, vm_id: VmId) -> None:
     def without_vm(old: Protection | None) -> Protection | None:
         vms = {id: name for id, name in old.vms.items() if id != vm_id} if old else {}
         return old.model_copy(update={"vms": vms}) if old and (vms or old.tags) else None

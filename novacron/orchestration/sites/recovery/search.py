@@ -23,6 +23,7 @@ from novacron.orchestration.sites.recovery.messages import FIND, FoundVms, Wante
 from novacron.orchestration.sites.recovery.primaries import Primaries
 from novacron.orchestration.sites.recovery.steps import for_each
 from novacron.record import Record
+from novacron.units import VmId
 from novacron.vm.spec import Vm
 
 
@@ -34,11 +35,11 @@ class Whereabouts(Record):
 
 
 class PartnerSearch:
-    def __init__(self, vms: Mapping[str, Vm], primaries: Primaries, sites: Sites) -> None:
+    def __init__(self, vms: Mapping[VmId, Vm], primaries: Primaries, sites: Sites) -> None:
         self._vms, self._primaries, self._sites = vms, primaries, sites
         sites.serve(FIND, self._answer)
 
-    async def find(self, senders: Mapping[str, str]) -> Whereabouts:
+    async def find(self, senders: Mapping[VmId, str]) -> Whereabouts:
         """Ask every site but a VM's sender. *senders* has that pairing, by the VM's id."""
         found = Whereabouts({}, [])
 

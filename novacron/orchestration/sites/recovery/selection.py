@@ -9,26 +9,27 @@ from novacron.orchestration.vms.host_shutdown import dependents
 from novacron.parsing.project_names import project_of
 from novacron.record import Record
 from novacron.tasks.references import best_matches, is_name
+from novacron.units import VmId
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 
 
 class Candidate(Record):
-    id: str
+    id: VmId
     name: str
     tags: tuple[str, ...] = ()
     after: tuple[str, ...] = ()
 
 
 class Selected(Record):
-    ids: set[str]
-    named: set[str]
+    ids: set[VmId]
+    named: set[VmId]
     """The ids of the VMs that the request gives by name or id, and not by a tag or project."""
-    by_id: set[str]
+    by_id: set[VmId]
 
 
 def select(
     request: SiteSelection, candidates: Sequence[Candidate], kind: str, taken: Collection[str] = ()
-) -> set[str]:
+) -> set[VmId]:
     """Return the ids of the selected *candidates*. Raises VmError, also for an ambiguous name."""
     for reference in request.vms:
         _check_unambiguous(
@@ -50,7 +51,7 @@ def select_with_namesakes(
         if not (tagged := {one.id for one in inside if tag in one.tags}):
             raise _nothing_error(f"no {kind} has the tag {tag}")
         found |= tagged
-    names, named, by_id = {one.id: one.name for one in candidates}, set[str](), set[str]()
+    names, named, by_id = {one.id: one.name for one in candidates}, set[VmId](), set[VmId]()
     projects = {project_of(one.name) for one in candidates}
     for reference in request.vms:
         # A VM's copies from two sites may differ in their names.

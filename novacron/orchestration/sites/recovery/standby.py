@@ -39,6 +39,7 @@ from novacron.tasks.events import Event
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.spec import Vm
 
@@ -72,7 +73,7 @@ class RetireTask(TaskArguments):
             despite_rollback=True,
         ),
     )
-    id: str
+    id: VmId
 
 
 class Retirement:
@@ -186,12 +187,13 @@ class Standby:
 
     def _keys_of_event(self, event: Event) -> list[str]:
         # A failed attempt causes events too, which must not end its back-off.
-        return [] if event.subject in self.controller.pending() else self._pending([event.subject])
+        id = VmId(event.subject)
+        return [] if id in self.controller.pending() else self._pending([id])
 
-    def _pending(self, ids: Iterable[str]) -> list[str]:
+    def _pending(self, ids: Iterable[VmId]) -> list[str]:
         return [id for id in ids if self._has_work(id)]
 
-    def _has_work(self, id: str) -> bool:
+    def _has_work(self, id: VmId) -> bool:
         record, vm = self._primaries.of(id), self._host.inventory.vms.get(id)
         if record is None:
             return False
@@ -199,7 +201,7 @@ class Standby:
             return record.handover is not None and record.handover.node == self._own.id
         return record.start_after is not None or not core.may_start(record, vm.current_generation())
 
-    async def _reconcile(self, id: str) -> float | None:
+    async def _reconcile(self, id: VmId) -> float | None:
         record, vm = self._primaries.of(id), self._host.inventory.vms.get(id)
         if record is None or not self._has_work(id):
             self._waiting_since.pop(id, None)
@@ -234,7 +236,7 @@ class Standby:
             failed = {"start_on": "", "start_error": str(exc)}
             await self._primaries.change(vm.id, lambda old: old and old.model_copy(update=failed))
 
-    async def _settle_if_abandoned(self, id: str, handover: Handover) -> None:
+    async def _settle_if_abandoned(self, id: VmId, handover: Handover) -> None:
         """Also if its node is merely silent: every step of the switch is a conditional write."""
         if await self._steps.is_active(Parent(node=handover.node, task=handover.task)):
             return
@@ -245,7 +247,7 @@ class Standby:
                 raise
             await self._primaries.change(id, partial(_reclaimed, handover.token))
 
-    def _has_stayed(self, id: str, handover: Handover) -> bool:
+    def _has_stayed(self, id: VmId, handover: Handover) -> bool:
         """Return whether a migration from this node has ended, and left the VM in no doubt."""
         vm = self._host.inventory.vms.get(id)
         if vm is None or not handover.destination or handover.node != self._own.id:

@@ -23,6 +23,7 @@ from novacron.record import Record
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import ENDED, Task, TaskArguments, UndoStep, check_done
 from novacron.tasks.traits import Traits
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnresponsiveError
 
 POLL_SECONDS: Final = 2.0
@@ -38,7 +39,7 @@ class Parent(Stored):
 
 class Step(TaskArguments):
     ENDS_WITH_PARENT: ClassVar[bool] = True
-    vm: str
+    vm: VmId
     name: str
     parent: Parent
 

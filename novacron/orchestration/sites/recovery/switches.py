@@ -43,6 +43,7 @@ from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Traits
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Vm
 
@@ -78,7 +79,7 @@ class _Switch(Record):
     offer: Offer
 
     @property
-    def ids(self) -> list[str]:
+    def ids(self) -> list[VmId]:
         return [one.vm.id for one in self.vms]
 
     @property
@@ -149,7 +150,7 @@ class Switches:
                 )
         return site, sorted(vms, key=lambda one: one.vm.name.lower())
 
-    def _locate(self, id: str, name: str) -> Leaving:
+    def _locate(self, id: VmId, name: str) -> Leaving:
         if vm := self._host.inventory.vms.get(id):
             return Leaving(vm, self._context.own)
         if record := self._context.cluster.view(VMS).get(id):

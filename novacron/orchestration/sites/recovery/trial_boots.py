@@ -21,6 +21,7 @@ from novacron.orchestration.vms.autostart import is_guest_ready
 from novacron.pacing import stalls
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import UndoStep
+from novacron.units import VmId
 from novacron.vm.errors import VmError
 from novacron.vm.live import disk_setup
 from novacron.vm.networks.drivers import driver_of
@@ -56,7 +57,7 @@ def isolated(vm: Vm, networks: dict[str, str]) -> Vm:
 
 class ReleaseTestNics(UndoStep):
     KIND = "release_test_nics"
-    id: str
+    id: VmId
 
 
 class TrialBoots:

@@ -24,6 +24,7 @@ from novacron.orchestration.sites.recovery.steps import NodeSteps, Running, Tria
 from novacron.parsing.project_names import full_name, project_of
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import UndoStep
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 
 SPARE_RANGE: Final = ip_network("198.18.0.0/15")
@@ -134,10 +135,10 @@ class Trials:
         request: TrySiteCopies,
         found: Sequence[Finding],
         networks: dict[str, str],
-    ) -> dict[str, Outcome]:
+    ) -> dict[VmId, Outcome]:
         before = prerequisites([one.candidate for one in found])
         answered = {id: trio.Event() for id in before}
-        outcomes: dict[str, Outcome] = {}
+        outcomes: dict[VmId, Outcome] = {}
         paused: list[Running] = []
 
         async def boot(one: Finding) -> None:

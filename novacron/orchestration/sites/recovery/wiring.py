@@ -36,6 +36,7 @@ from novacron.orchestration.sites.recovery.trial_boots import TrialBoots
 from novacron.orchestration.sites.recovery.trials import Trials
 from novacron.orchestration.sites.recovery.verification import Verifier
 from novacron.orchestration.vms.wiring import VmServices
+from novacron.units import VmId
 
 
 class RecoveryServices(FeatureServices):
@@ -78,7 +79,7 @@ class RecoveryServices(FeatureServices):
         self.promotions = Promotions(host, chooser, arrivals, primaries, self.hearing, search)
         self.switches = Switches(host, context, sites, steps, primaries, self.hearing)
 
-    async def _ask_again(self, pairing: str, vm_id: str, generation: int) -> None:
+    async def _ask_again(self, pairing: str, vm_id: VmId, generation: int) -> None:
         self.hearing.controller.enqueue(pairing)
 
     def background_work(self) -> Sequence[BackgroundWork]:

@@ -33,6 +33,7 @@ from novacron.record import Record
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.units import VmId
 from novacron.vm.archive.members import encode_vm_spec_json, image_origins, portable_spec
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import writable_disks
@@ -88,7 +89,7 @@ class Untrack(TaskArguments):
             despite_rollback=False,
         ),
     )
-    id: str
+    id: VmId
     tracker: str
 
 
@@ -117,7 +118,7 @@ class RoundSender:
     async def send(
         self,
         stream: trio.abc.Stream,
-        vm_id: str,
+        vm_id: VmId,
         tracker: str,
         *,
         extra: Mapping[str, JsonValue] | None = None,
@@ -177,7 +178,7 @@ class RoundSender:
 
     @contextlib.asynccontextmanager
     async def _captured(
-        self, vm_id: str, tracker: str, known: Mapping[str, KnownPart]
+        self, vm_id: VmId, tracker: str, known: Mapping[str, KnownPart]
     ) -> AsyncIterator[_Opened]:
         vm, id = self._inventory.get(vm_id), secrets.token_hex(16)
         name, prune = snapshot_name(Use.ROUND, id), partial(self._prune, tracker, known)
@@ -197,7 +198,7 @@ class RoundSender:
 
     @contextlib.asynccontextmanager
     async def _viewed(
-        self, vm_id: str, tracker: str, known: Mapping[str, KnownPart]
+        self, vm_id: VmId, tracker: str, known: Mapping[str, KnownPart]
     ) -> AsyncIterator[_Opened]:
         vm, id = self._inventory.get(vm_id), secrets.token_hex(16)
         name, prune = snapshot_name(Use.ROUND, id), partial(self._prune, tracker, known)
@@ -213,7 +214,7 @@ class RoundSender:
 
     @contextlib.asynccontextmanager
     async def _held(
-        self, vm_id: str, tracker: str, known: Mapping[str, KnownPart]
+        self, vm_id: VmId, tracker: str, known: Mapping[str, KnownPart]
     ) -> AsyncIterator[_Opened]:
         vm, id = self._stopped(vm_id), secrets.token_hex(16)
         await self._prune(tracker, known, vm, None)
@@ -221,7 +222,7 @@ class RoundSender:
             await driver_for(self._pools, disk.pool).add_bitmap(disk.file, site_bitmap(tracker, id))
         yield id, Capture(vm, await state_files.read_all(self._pools, vm, {})), {}
 
-    def _stopped(self, vm_id: str) -> Vm:
+    def _stopped(self, vm_id: VmId) -> Vm:
         vm = self._inventory.get(vm_id)
         if self._power.state(vm.id).has_qemu:
             raise VmConflictError(
@@ -244,7 +245,7 @@ class RoundSender:
                 if name.startswith(site_bitmap(tracker)) and name != needed:
                     await driver.remove_bitmap(disk.file, name, guest)
 
-    async def untrack(self, vm_id: str, tracker: str) -> None:
+    async def untrack(self, vm_id: VmId, tracker: str) -> None:
         """Stop tracking a VM's changes for one site. In Ceph, that frees the overwritten blocks."""
         vm = self._inventory.get(vm_id)
         arguments = Untrack(id=vm.id, tracker=tracker)
@@ -258,7 +259,7 @@ class RoundSender:
         await task.commit()
 
     async def seed(
-        self, vm_id: str, tracker: str, copy: SiteCopy, round_id: str, *, limit_bytes: int | None
+        self, vm_id: VmId, tracker: str, copy: SiteCopy, round_id: str, *, limit_bytes: int | None
     ) -> None:
         """Make a stopped VM, which the caller holds, the base of *copy*. It is only read.
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 
 from novacron.files.stored import new_id
 from novacron.orchestration.vms.trash.entries import displaced_disk, displaced_state
-from novacron.units import MIB
+from novacron.units import MIB, VmId
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.devices.registry import settings_implied_by
 from novacron.vm.spec import Disk, Displaced, Image, Nic, Vm
@@ -23,7 +23,7 @@ _PLACEHOLDER_MAC = "52:54:00:00:00:00"
 async def salvage(
     pools: Pools,
     images: Iterable[Image],
-    vm_id: str,
+    vm_id: VmId,
     name: str,
     directories: Mapping[str, str],
     displaced: Displaced,

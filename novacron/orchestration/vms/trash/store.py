@@ -28,6 +28,7 @@ from novacron.orchestration.vms.trash.salvage import salvage
 from novacron.parsing.project_names import SEPARATOR, short_name
 from novacron.tasks.references import find, is_within
 from novacron.tasks.stored_records import UnreadableRecord, load_records
+from novacron.units import VmId
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Disk, Displaced, DisplacedBy, Image, Vm
@@ -198,7 +199,9 @@ class TrashStore:
                     continue
                 target = trash.trashed_vm_directory(vm_id, new_id())
                 if await trash_of(pool).move(path, target):
-                    entries += await self._add_salvaged_vm(vm_id, "", {pool.name: target}, "orphan")
+                    entries += await self._add_salvaged_vm(
+                        VmId(vm_id), "", {pool.name: target}, "orphan"
+                    )
             if files:
                 folder_id = new_id()
                 directory = trash.trashed_files_directory(folder_id)
@@ -252,11 +255,11 @@ class TrashStore:
             for found, directories in groups:
                 if found.vm_name:
                     await self._add_salvaged_vm(
-                        found.vm_id, found.vm_name, directories, "fail-over"
+                        VmId(found.vm_id), found.vm_name, directories, "fail-over"
                     )
                 elif found.vm_id not in self._inventory.vms:
                     # While the VM has a record, the operation that began the move will repeat it.
-                    await self._add_salvaged_vm(found.vm_id, "", directories, "orphan")
+                    await self._add_salvaged_vm(VmId(found.vm_id), "", directories, "orphan")
 
     async def _find_unrecorded_vms(self, pool: Pool) -> list[trash.TrashedVm]:
         recorded = {folder.directories.get(pool.name) for folder in self._folders.values()}
@@ -279,7 +282,7 @@ class TrashStore:
         return pool in names or bool(await self._pools.twins(pool, names))
 
     async def _add_salvaged_vm(
-        self, vm_id: str, name: str, directories: dict[str, str], reason: DisplacedBy
+        self, vm_id: VmId, name: str, directories: dict[str, str], reason: DisplacedBy
     ) -> list[TrashEntry]:
         """Rebuild a VM's record from its leftover files, and add the VM to the trash."""
         images = list(self._inventory.images.values())
