@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.fence import publisher, wiring
+from novacron.orchestration.fence import guards, publisher, wiring
 from novacron.orchestration.nodes import neighbours, reports
 from novacron.orchestration.nodes.name_records import VM_NAMES
 from tests.cluster.state.nodes import state_nodes
@@ -88,6 +88,7 @@ async def lines_of_a_create(here, other, name):
 async def test_no_line_runs_once_for_each_vm(tmp_path, new_data_directory, monkeypatch):
     # What runs by the clock is no cost of a create.
     monkeypatch.setattr(publisher, "RECONCILE_SECONDS", 3600)
+    monkeypatch.setattr(guards, "POLL_SECONDS", 3600)
     monkeypatch.setattr(reports, "POLL_INTERVAL_SECONDS", 3600)
     monkeypatch.setattr(wiring, "why_no_failover", lambda _: "")
     board = Switchboard()

@@ -7,7 +7,7 @@ from typing import Final
 from weakref import WeakKeyDictionary, WeakSet
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.controller import UNLIMITED, Controller
+from novacron.orchestration.controller import UNLIMITED, WHOLE, Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import guard_of, shared_directories
@@ -17,7 +17,7 @@ from novacron.orchestration.host.write_fences import (
     reset_wait_seconds,
     unfenced,
 )
-from novacron.orchestration.watches import watch_events, whole
+from novacron.orchestration.watches import watch_events
 from novacron.record import Record
 from novacron.units import VmId
 from novacron.vm.qemu.guards import Guard
@@ -53,11 +53,11 @@ class VmGuards:
         self.fences = WriteFences(context)
         self._covers: WeakKeyDictionary[Guest, _Cover] = WeakKeyDictionary()
         self._adopted: WeakSet[Guest] = WeakSet(host.power.all_guests())
-        self._shown: dict[str, FenceVerdict] = {}
+        self._shown: dict[VmId, FenceVerdict] = {}
         self.controller = Controller(
             "guard VMs in shared directories",
             self._reconcile,
-            watches=[watch_events(host.events, "vm", whole, gather_seconds=GATHER_SECONDS)],
+            watches=[watch_events(host.events, "vm", gather_seconds=GATHER_SECONDS)],
             resync=POLL_SECONDS,
         )
         self.barrier_controller = Controller(
@@ -79,20 +79,23 @@ class VmGuards:
         if not self._tasks.busy(id):
             killed_writers.vm_ids.discard(id)
 
-    async def _reconcile(self, key: str) -> None:
+    async def _reconcile(self, key: VmId) -> None:
         """Guard what has no guard, such as a QEMU of an earlier release, and announce changes."""
-        for guest in self._power.all_guests():
-            vm = self._inventory.vms.get(guest.id)
+        ids = [*self._inventory.vms.keys() | self._shown.keys()] if key == WHOLE else [key]
+        for id in ids:
+            vm, guest = self._inventory.vms.get(id), self._power.state(id).guest
             # A QEMU whose VM has left, or has given up fail-over, keeps the guard that it has.
-            if vm is not None and (guard := guard_of(self._pools, vm)) is not None:
+            if vm and guest and (guard := guard_of(self._pools, vm)) is not None:
                 await self._guard(guest, guard)
-        before, self._shown = self._shown, {}
-        for id, vm in self._inventory.vms.items():
-            if (fencing := self.fencing_of(vm)) is not None:
-                self._shown[id] = fencing
-                if before.get(id, fencing) != fencing:
-                    # It makes the engine publish the spec, and other nodes list the VM anew.
-                    self._events.publish("vm", id, vm.name, fence=fencing.kind)
+            self._announce(id)
+
+    def _announce(self, id: VmId) -> None:
+        before, vm = self._shown.pop(id, None), self._inventory.vms.get(id)
+        if vm is not None and (fencing := self.fencing_of(vm)) is not None:
+            self._shown[id] = fencing
+            if before not in (None, fencing):
+                # It makes the engine publish the spec, and other nodes list the VM anew.
+                self._events.publish("vm", id, vm.name, fence=fencing.kind)
 
     async def _guard(self, guest: Guest, guard: Guard) -> None:
         host_seconds, known = self._hypervisor.host_watchdog.seconds, self._covers.get(guest)
