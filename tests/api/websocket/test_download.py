@@ -61,14 +61,14 @@ async def test_only_the_nodes_page_exports_with_a_browsers_cookie(node: Node, we
             assert tarfile.is_tarfile(io.BytesIO((await client.get(EXPORT, headers=page)).content))
 
 
-async def test_a_download_that_is_cut_short_fails_on_both_sides(node: Node) -> None:
+async def test_a_download_that_is_cut_short_fails_on_both_sides(node: Node, web: Vm) -> None:
     released = trio.Event()
 
-    async def failing(reference: str, caller: str) -> AsyncIterator[bytes]:
+    async def failing(id: str, caller: str) -> AsyncIterator[bytes]:
         yield b"x"
         raise VmError("the pool is full")
 
-    async def endless(reference: str, caller: str) -> AsyncIterator[bytes]:
+    async def endless(id: str, caller: str) -> AsyncIterator[bytes]:
         try:
             yield b"x"
             await trio.sleep_forever()

@@ -353,10 +353,10 @@ def test_every_stream_but_the_events_is_a_change_that_somebody_may_make() -> Non
         assert in_path <= set(row.request_record().model_fields)
 
 
-async def test_a_client_that_reads_slowly_is_waited_for(node: Node) -> None:
+async def test_a_client_that_reads_slowly_is_waited_for(node: Node, web: Vm) -> None:
     produced = 0
 
-    async def archive(reference: str, caller: str) -> AsyncIterator[bytes]:
+    async def archive(id: str, caller: str) -> AsyncIterator[bytes]:
         nonlocal produced
         for _ in range(100):
             produced += 1
