@@ -11,9 +11,9 @@ from unittest.mock import PropertyMock, patch
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.identity.primaries import PRIMARIES, Primary
 from novacron.orchestration.identity.vm_search import VmSearch
 from novacron.orchestration.replication.component import VmReplication
-from novacron.orchestration.sites.copies.records import PRIMARIES, Primary
 from novacron.orchestration.vms.component import Vms
 from novacron.orchestration.vms.power_commands import VmPowerCommands
 from tests.api.calling import on_record

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.identity.core import AwayVm, Census, KnownVm, ancestors_of, locate
-from novacron.orchestration.sites.copies.records import PRIMARIES
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.sites.pairing.records import PAIRINGS
 from novacron.units import VmId
 

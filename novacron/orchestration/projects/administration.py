@@ -15,6 +15,7 @@ from novacron.errors import Missing, NovaCronError
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.identity.census import away_vms
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.projects.contents import ProjectContents
@@ -39,7 +40,6 @@ from novacron.orchestration.projects.requests import (
     ProjectSettings,
 )
 from novacron.orchestration.projects.usage import Usage
-from novacron.orchestration.sites.copies.records import PRIMARIES
 from novacron.parsing.project_names import (
     DEFAULT_PROJECT,
     TEST_PROJECT_MARK,

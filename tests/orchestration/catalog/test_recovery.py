@@ -13,10 +13,10 @@ from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.failover.takeovers import STOPPED_REPLICA
 from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.host.locks import locked_volume
+from novacron.orchestration.identity.primaries import PRIMARIES, Primary
 from novacron.orchestration.migration.records import Settle
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import DeleteVm, OfVm
-from novacron.orchestration.sites.copies.records import PRIMARIES, Primary
 from novacron.orchestration.storage.requests import AddDisk, TakeSnapshot
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Move, Taken

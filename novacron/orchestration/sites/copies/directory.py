@@ -11,6 +11,7 @@ import trio
 
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node
 from novacron.orchestration.sites.copies import locks, placement, rules
@@ -25,14 +26,7 @@ from novacron.orchestration.sites.copies.messages import (
     OfferedPolicy,
 )
 from novacron.orchestration.sites.copies.placement import RoomSurvey
-from novacron.orchestration.sites.copies.records import (
-    COPIES,
-    PRIMARIES,
-    Copy,
-    Policy,
-    copy_key,
-    live_copies,
-)
+from novacron.orchestration.sites.copies.records import COPIES, Copy, Policy, copy_key, live_copies
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.parsing.project_names import project_of
 from novacron.vm.errors import VmCapacityError, VmNotFoundError, VmUnavailableError

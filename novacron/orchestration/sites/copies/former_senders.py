@@ -13,9 +13,10 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.sites.copies import succession
 from novacron.orchestration.sites.copies.messages import SUCCESSOR, Departure, Successor
-from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES, Copy, Ending
+from novacron.orchestration.sites.copies.records import COPIES, Copy, Ending
 from novacron.orchestration.sites.pairing.messages import MAX_ROOTS
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SiteCaller, Sites

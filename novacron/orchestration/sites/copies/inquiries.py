@@ -10,6 +10,7 @@ import trio
 
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.peers import UnknownRequestError
 from novacron.orchestration.sites.copies import rules
 from novacron.orchestration.sites.copies.directory import CopyDirectory, holder_lost_error
@@ -23,7 +24,7 @@ from novacron.orchestration.sites.copies.messages import (
     HolderInquiry,
     Inquiry,
 )
-from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES, Copy, copy_key
+from novacron.orchestration.sites.copies.records import COPIES, Copy, copy_key
 from novacron.orchestration.sites.pairing.site_peers import SiteCaller, Sites
 from novacron.units import VmId
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from novacron.orchestration.identity.primaries import Primary
 from novacron.orchestration.sites.copies.messages import Sender
-from novacron.orchestration.sites.copies.records import Copy, Primary
+from novacron.orchestration.sites.copies.records import Copy
 
 ARRIVED: Final = "the VM was brought to this site"
 """The copy is the history from before. Release b6d326f0 writes this before it has decided."""

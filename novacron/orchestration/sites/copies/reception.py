@@ -16,6 +16,7 @@ from novacron.observe import Counter
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.identity.primaries import PRIMARIES, Primary
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.projects.records import PROJECTS
@@ -35,15 +36,7 @@ from novacron.orchestration.sites.copies.messages import (
     Verdict,
 )
 from novacron.orchestration.sites.copies.placement import RoomSurvey
-from novacron.orchestration.sites.copies.records import (
-    COPIES,
-    PRIMARIES,
-    Copy,
-    Ending,
-    Primary,
-    copy_key,
-    live_copies,
-)
+from novacron.orchestration.sites.copies.records import COPIES, Copy, Ending, copy_key, live_copies
 from novacron.orchestration.sites.copies.storage_limit import used_bytes
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import SiteCaller, Sites

@@ -10,6 +10,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.origins import Origin
@@ -19,7 +20,7 @@ from novacron.orchestration.networks.service import NetworkAdministration
 from novacron.orchestration.peers import Node
 from novacron.orchestration.sites.copies import rules
 from novacron.orchestration.sites.copies.former_senders import FormerSenders
-from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES, Policy, copy_key
+from novacron.orchestration.sites.copies.records import COPIES, Policy, copy_key
 from novacron.orchestration.sites.migration import offers
 from novacron.orchestration.sites.migration.messages import SiteOffer
 from novacron.orchestration.sites.migration.target_pools import target_pools

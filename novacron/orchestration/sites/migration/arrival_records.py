@@ -14,10 +14,11 @@ from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
 from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
+from novacron.orchestration.identity.primaries import Primary
 from novacron.orchestration.migration.records import ArriveFromSite
 from novacron.orchestration.sites.copies import locks
 from novacron.orchestration.sites.copies.directory import CopyDirectory
-from novacron.orchestration.sites.copies.records import COPIES, Primary, copy_key
+from novacron.orchestration.sites.copies.records import COPIES, copy_key
 from novacron.orchestration.sites.recovery import core, return_protection
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.pacing.retry import RetryPolicy

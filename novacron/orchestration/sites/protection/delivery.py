@@ -14,6 +14,7 @@ from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.backups.network_definitions import definitions_for
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.identity.primaries import PRIMARIES, Primary
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.peers import Node
 from novacron.orchestration.replication.blocks import ROUND_ERRORS
@@ -27,7 +28,7 @@ from novacron.orchestration.sites.copies.messages import (
     EndNotice,
     Offer,
 )
-from novacron.orchestration.sites.copies.records import PRIMARIES, Primary, copy_key
+from novacron.orchestration.sites.copies.records import copy_key
 from novacron.orchestration.sites.pairing.messages import MAX_ROOTS
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SitePeers, Sites
 from novacron.orchestration.sites.pairing.trust import root_hashes

@@ -19,9 +19,10 @@ from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.controller import UNLIMITED, Controller, report_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.replication.blocks import ROUND_ERRORS, describe_failure
 from novacron.orchestration.sites.copies.messages import CopyFinding
-from novacron.orchestration.sites.copies.records import PRIMARIES, copy_key
+from novacron.orchestration.sites.copies.records import copy_key
 from novacron.orchestration.sites.pairing.records import PAIRINGS, Pairing
 from novacron.orchestration.sites.protection.delivery import Delivered, Delivery
 from novacron.orchestration.sites.protection.forecast import smoothed_rate

@@ -9,15 +9,10 @@ from typing import TYPE_CHECKING
 
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.identity.core import KnownVm
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.sites.copies import retention, rules, succession
 from novacron.orchestration.sites.copies.directory import holder_lost_error
-from novacron.orchestration.sites.copies.records import (
-    COPIES,
-    PRIMARIES,
-    Copy,
-    copy_key,
-    live_copies,
-)
+from novacron.orchestration.sites.copies.records import COPIES, Copy, copy_key, live_copies
 from novacron.orchestration.sites.copies.storage_limit import used_bytes
 from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.pairing.records import Pairing

@@ -12,10 +12,11 @@ import trio
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.identity.primaries import Primary
 from novacron.orchestration.networks.service import NetworkAdministration
 from novacron.orchestration.sites.copies import locks
 from novacron.orchestration.sites.copies.directory import CopyDirectory
-from novacron.orchestration.sites.copies.records import Copy, Primary
+from novacron.orchestration.sites.copies.records import Copy
 from novacron.orchestration.sites.recovery.inspection import Finding, Inspect, Inspector, refused
 from novacron.orchestration.sites.recovery.installation import InstallStep
 from novacron.orchestration.sites.recovery.messages import MAX_SWITCHED_VMS, Maps, Outcome

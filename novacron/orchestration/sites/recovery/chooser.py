@@ -8,7 +8,8 @@ from typing import Literal
 
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
-from novacron.orchestration.sites.copies.records import COPIES, Copy, Primary, live_copies
+from novacron.orchestration.identity.primaries import Primary
+from novacron.orchestration.sites.copies.records import COPIES, Copy, live_copies
 from novacron.orchestration.sites.pairing.site_peers import Sites
 from novacron.orchestration.sites.recovery import eligibility
 from novacron.orchestration.sites.recovery.eligibility import Doubt, Knowledge

@@ -13,6 +13,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
@@ -21,7 +22,7 @@ from novacron.orchestration.projects.records import PROJECTS
 from novacron.orchestration.sites.copies import rules
 from novacron.orchestration.sites.copies.directory import holder_lost_error
 from novacron.orchestration.sites.copies.reception import parse_notes
-from novacron.orchestration.sites.copies.records import PRIMARIES, Copy, Policy
+from novacron.orchestration.sites.copies.records import Copy, Policy
 from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.recovery import adaptation

@@ -8,7 +8,7 @@ from typing import Final
 
 from novacron.cluster.state.errors import StateError, StateUnavailableError
 from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.sites.copies.records import PRIMARIES, Primary
+from novacron.orchestration.identity.primaries import PRIMARIES, Primary
 from novacron.orchestration.sites.pairing.records import PAIRINGS
 from novacron.orchestration.sites.recovery import core
 from novacron.units import VmId

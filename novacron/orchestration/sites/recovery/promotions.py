@@ -9,7 +9,8 @@ from functools import partial
 
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
-from novacron.orchestration.sites.copies.records import Copy, Primary
+from novacron.orchestration.identity.primaries import Primary
+from novacron.orchestration.sites.copies.records import Copy
 from novacron.orchestration.sites.recovery import core
 from novacron.orchestration.sites.recovery.arrivals import Arrivals, Order
 from novacron.orchestration.sites.recovery.chooser import Chosen, CopyChooser, maps_of, subject_of

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES, STORAGE_USE
+from novacron.orchestration.identity.primaries import PRIMARIES
+from novacron.orchestration.sites.copies.records import COPIES, STORAGE_USE
 from novacron.orchestration.sites.pairing.records import PAIRINGS
 
 

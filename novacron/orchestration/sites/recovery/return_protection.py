@@ -7,15 +7,9 @@ import time
 from typing import Final
 
 from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.identity.primaries import Primary
 from novacron.orchestration.sites.copies.bounds import MAX_MAPPINGS
-from novacron.orchestration.sites.copies.records import (
-    COPIES,
-    Copy,
-    Ending,
-    Policy,
-    Primary,
-    copy_key,
-)
+from novacron.orchestration.sites.copies.records import COPIES, Copy, Ending, Policy, copy_key
 from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.protection.records import (
     PROTECTIONS,

@@ -22,8 +22,8 @@ from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.identity.primaries import PRIMARIES, Handover, Primary
 from novacron.orchestration.requests import OfVm
-from novacron.orchestration.sites.copies.records import PRIMARIES, Handover, Primary
 from novacron.orchestration.sites.recovery import core, return_protection
 from novacron.orchestration.sites.recovery.adaptation import former_of
 from novacron.orchestration.sites.recovery.hearing import Hearing

@@ -15,10 +15,10 @@ from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.identity.census import away_vms
+from novacron.orchestration.identity.primaries import Handover, Primary
 from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.peers import Node, PeerStartingError
 from novacron.orchestration.sites.copies.messages import LIST, OfCopy
-from novacron.orchestration.sites.copies.records import Handover, Primary
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, Sites
 from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of

@@ -7,6 +7,7 @@ import uuid
 import pytest
 from pydantic import ValidationError
 
+from novacron.orchestration.identity.primaries import Primary
 from novacron.orchestration.peers import Node
 from novacron.orchestration.sites.copies import locks, rules, succession
 from novacron.orchestration.sites.copies.capacity import Amount, shortage
@@ -19,7 +20,7 @@ from novacron.orchestration.sites.copies.messages import (
     Sender,
 )
 from novacron.orchestration.sites.copies.placement import choose_place
-from novacron.orchestration.sites.copies.records import Copy, Ending, Policy, Primary, StorageUse
+from novacron.orchestration.sites.copies.records import Copy, Ending, Policy, StorageUse
 from novacron.orchestration.sites.pairing.records import Grants, Pairing, PartnerTrust
 from novacron.orchestration.sites.recovery import core
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError

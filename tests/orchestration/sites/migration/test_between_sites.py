@@ -9,8 +9,9 @@ from unittest.mock import patch
 import pytest
 import trio
 
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.migration import messages
-from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES
+from novacron.orchestration.sites.copies.records import COPIES
 from novacron.orchestration.sites.migration.component import SiteMigration
 from novacron.orchestration.sites.pairing.errors import SiteUnreachableError
 from novacron.orchestration.sites.protection.records import PROTECTIONS

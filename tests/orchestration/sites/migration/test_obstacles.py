@@ -7,12 +7,12 @@ from unittest.mock import patch
 import pytest
 import trio
 
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.migration import (
     messages,
     outgoing,
 )
 from novacron.orchestration.migration.records import SiteTarget
-from novacron.orchestration.sites.copies.records import PRIMARIES
 from novacron.orchestration.sites.migration import reception
 from novacron.orchestration.sites.migration.component import SiteMigration
 from novacron.orchestration.sites.migration.departures import RouteToSite

@@ -6,7 +6,8 @@ from math import inf
 
 import pytest
 
-from novacron.orchestration.sites.copies.records import Copy, Ending, Policy, Primary
+from novacron.orchestration.identity.primaries import Primary
+from novacron.orchestration.sites.copies.records import Copy, Ending, Policy
 from novacron.orchestration.sites.recovery.eligibility import Knowledge, newest_of_each_vm, sort_out
 from novacron.orchestration.sites.recovery.requests import SiteSelection
 from novacron.orchestration.sites.recovery.selection import Candidate, select_with_namesakes

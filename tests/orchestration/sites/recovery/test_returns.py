@@ -7,9 +7,10 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.sites.copies.directory import offer_of
 from novacron.orchestration.sites.copies.messages import OFFER, SUCCESSOR, Successor
-from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES, Policy
+from novacron.orchestration.sites.copies.records import COPIES, Policy
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE
 from novacron.orchestration.sites.recovery import hearing
 from novacron.orchestration.sites.recovery.arrivals import Arrivals

@@ -15,11 +15,12 @@ from guest.build import APPEND, build
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.networks.records import NETWORKS, NICS
 from novacron.orchestration.requests import Execute
 from novacron.orchestration.sites.copies.directory import offer_of
 from novacron.orchestration.sites.copies.messages import OFFER
-from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES, Policy
+from novacron.orchestration.sites.copies.records import COPIES, Policy
 from novacron.orchestration.sites.pairing.errors import SiteUnreachableError
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE
 from novacron.orchestration.sites.protection import sender
