@@ -20,7 +20,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* Raise it together with GUEST_VERSION in novacron/orchestration/selftest/guests.py. */
+/* Raise it together with GUEST_VERSION in novacron/orchestration/checks/selftest/guests.py. */
 enum { VERSION = 1 };
 
 static uint64_t read_clock_ms(clockid_t clock)

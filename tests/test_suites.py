@@ -16,7 +16,10 @@ TABLE = tomllib.loads((TESTS / "suites.toml").read_text())
 FEATURES = {
     *("api", "apply", "backups", "boot", "ceph", "cli", "dwcp", "failover", "images", "migration"),
     *("networks", "replication", "scheduler", "snapshots", "vms", "web"),
-    *(file.parent.name for file in TESTS.parent.glob("novacron/orchestration/*/component.py")),
+    *(
+        "sites" if file.parent.parent.name == "sites" else file.parent.name
+        for file in TESTS.parent.glob("novacron/orchestration/*/**/component.py")
+    ),
 }
 ON_QEMU10 = {
     *("snapshot", "merge", "clone", "resize", "move", "migration", "replica", "site_round"),

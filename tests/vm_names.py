@@ -8,8 +8,8 @@ from importlib import import_module
 
 from novacron.api.names import with_vm_id
 from novacron.api.operations.operation import REQUEST_MODULES
+from novacron.orchestration.frame.requests import OfVm
 from novacron.orchestration.host.vm_references import referenced_vm
-from novacron.orchestration.requests import OfVm
 
 
 def vm_named(inventory, name):

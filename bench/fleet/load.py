@@ -39,9 +39,9 @@ from novacron.cluster.state.store import Entry
 from novacron.config import data_directory_for
 from novacron.config.loading import load
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.fence.keys import OWNER_PREFIX, SPEC_PREFIX
-from novacron.orchestration.images.records import IMAGE_USES
+from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.storage.images.records import IMAGE_USES
 from novacron.parsing.address import split_address
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki.authority import Authority

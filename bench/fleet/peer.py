@@ -47,11 +47,11 @@ from novacron.network.fragments import Fragments
 from novacron.network.members import HEARD, MEMBERS, Member
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsDialer, TlsStream
-from novacron.orchestration import peer_messages
 from novacron.orchestration.fence.engine import Failover
+from novacron.orchestration.frame import peer_messages
+from novacron.orchestration.frame.peers import CONTINUATION_METHOD
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, POOL_PROBE
 from novacron.orchestration.nodes.calls import HOST_READ, HostQuery
-from novacron.orchestration.peers import CONTINUATION_METHOD
 from novacron.parsing.address import split_address
 from novacron.protocol import codes
 from novacron.protocol.frames import encode_payload

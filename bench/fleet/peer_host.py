@@ -13,13 +13,13 @@ from typing import Any, NamedTuple
 
 from novacron.cluster.fence.owners import Owner
 from novacron.cluster.state.store import Put
-from novacron.orchestration.catalog.records import VMS, VmRecord
-from novacron.orchestration.images.records import IMAGE_USES
 from novacron.orchestration.nodes import reports
 from novacron.orchestration.nodes.calls import HostQuery, HostReport
 from novacron.orchestration.nodes.list_versions import ListVersions
 from novacron.orchestration.nodes.name_records import VM_NAMES, Holder, VmName
+from novacron.orchestration.nodes.vm_catalog.records import VMS, VmRecord
 from novacron.orchestration.nodes.vm_lookup import matches_vm
+from novacron.orchestration.storage.images.records import IMAGE_USES
 from novacron.parsing.project_names import project_of
 from novacron.units import VmId
 from novacron.vm.storage.volumes import directory_of

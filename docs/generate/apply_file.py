@@ -12,8 +12,8 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 from novacron.cli.declarative import keys, values
 from novacron.cli.declarative.keys import Key, Keys
+from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.networks.requests import EditNetwork, EditNic
-from novacron.orchestration.requests import EditVm
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/reference/apply-file.md"

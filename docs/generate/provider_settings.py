@@ -16,7 +16,7 @@ from typing import Any, Literal, get_args, get_origin
 from novacron.cli.declarative import keys
 from novacron.cli.sizes import parse_disk_size
 from novacron.cli.vm.create import DEFAULT_ISO_DISK_SIZE
-from novacron.orchestration.hardware_requests import implied_fields
+from novacron.orchestration.frame.hardware_requests import implied_fields
 from novacron.orchestration.storage.requests import ChangeFirmware
 from novacron.placement import processors
 from novacron.vm.devices.cdrom import DRIVE_SLOTS

@@ -39,8 +39,8 @@ from novacron.http import HttpLimits, HttpServer
 from novacron.monitoring import Monitoring
 from novacron.network import Network
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.peer_routes import serve_on_demand
-from novacron.orchestration.peers import Peers, PeerStartingError
+from novacron.orchestration.frame.peer_routes import serve_on_demand
+from novacron.orchestration.frame.peers import Peers, PeerStartingError
 from novacron.pacing.rates import Buckets
 from novacron.parsing.address import host_of, is_loopback, split_address
 from novacron.security import Security

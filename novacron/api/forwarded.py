@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from novacron.api.repeats.attempt import Attempt
     from novacron.api.repeats.service import Repeats
     from novacron.api.websocket.streams import StreamOperation, Streams
-    from novacron.orchestration.peers import Peers
+    from novacron.orchestration.frame.peers import Peers
     from novacron.security import AuditLog
 
 log = logging.getLogger("novacron.api")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.parsing.project_names import SEPARATOR, in_project, project_of, short_name
 from novacron.security.access.scope import ProjectScope
 

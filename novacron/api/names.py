@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING, Final, Protocol
 from novacron.api.audit_facts import note_request
 from novacron.api.operations.operation import Group
 from novacron.api.projects.fields import Request, kinds_of, rewritten
+from novacron.orchestration.availability.replication.component import VmReplication
 from novacron.orchestration.host.inventory import IdInProject, Inventory
 from novacron.orchestration.host.vm_references import matching_vms, referenced_vm
-from novacron.orchestration.identity.census import away_vms
-from novacron.orchestration.identity.vm_search import VmSearch
-from novacron.orchestration.images.component import VmImages
-from novacron.orchestration.images.locator import resolve
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.nodes.vm_history.census import away_vms
+from novacron.orchestration.nodes.vm_history.vm_search import VmSearch
 from novacron.orchestration.nodes.vm_lookup import ambiguous_name
-from novacron.orchestration.replication.component import VmReplication
+from novacron.orchestration.storage.images.component import VmImages
+from novacron.orchestration.storage.images.locator import resolve
 from novacron.orchestration.vms.component import Vms
 from novacron.parsing.project_names import SEPARATOR, project_of
 from novacron.tasks.references import (
@@ -44,8 +44,8 @@ if TYPE_CHECKING:
 
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Access, Services
-    from novacron.orchestration.identity.core import AwayVm
-    from novacron.orchestration.identity.vm_search import FoundVm
+    from novacron.orchestration.nodes.vm_history.core import AwayVm
+    from novacron.orchestration.nodes.vm_history.vm_search import FoundVm
 
 _ON_ONE_NODES_IMAGES: Final = ("image.read", "image.delete")
 

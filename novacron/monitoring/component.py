@@ -246,7 +246,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
 
     def _create_alerting_service(self) -> Alerting:
         from novacron.monitoring.alerts.service import Alerting
-        from novacron.orchestration.cluster_records import ClusterRecords
+        from novacron.orchestration.frame.cluster_records import ClusterRecords
 
         name = self._identity.node_name
         return Alerting(

@@ -37,33 +37,33 @@ def component_classes() -> list[type[Component]]:
     from novacron.ml.component import Ml
     from novacron.monitoring import Monitoring
     from novacron.network import Network
+    from novacron.orchestration.availability.drains.component import Drains
+    from novacron.orchestration.availability.failover.component import VmFailover
+    from novacron.orchestration.availability.replication.component import VmReplication
     from novacron.orchestration.backups.component import Backups
-    from novacron.orchestration.ceph.component import Ceph
+    from novacron.orchestration.checks.doctor.component import HostDoctor
+    from novacron.orchestration.checks.selftest.component import SelfTest
     from novacron.orchestration.component import Orchestration
-    from novacron.orchestration.doctor.component import HostDoctor
-    from novacron.orchestration.drains.component import Drains
-    from novacron.orchestration.failover.component import VmFailover
     from novacron.orchestration.fence.component import Fencing
-    from novacron.orchestration.images.component import VmImages
-    from novacron.orchestration.lvm.component import Lvm
-    from novacron.orchestration.metrics.component import VmMetrics
+    from novacron.orchestration.frame.peer_access import PeerAccess
+    from novacron.orchestration.imports.sources.component import Sources
     from novacron.orchestration.migration.component import Migration
     from novacron.orchestration.networks.component import GuestNetworks
     from novacron.orchestration.nodes.component import Nodes
-    from novacron.orchestration.peer_access import PeerAccess
+    from novacron.orchestration.nodes.shutdown.component import ClusterShutdown
     from novacron.orchestration.projects.component import Projects
-    from novacron.orchestration.replication.component import VmReplication
     from novacron.orchestration.scheduler.component import Scheduling
-    from novacron.orchestration.selftest.component import SelfTest
-    from novacron.orchestration.shutdown.component import ClusterShutdown
     from novacron.orchestration.sites.copies.component import SiteCopies
     from novacron.orchestration.sites.migration.component import SiteMigration
     from novacron.orchestration.sites.pairing.component import SitePairing
     from novacron.orchestration.sites.protection.component import SiteProtection
     from novacron.orchestration.sites.recovery.component import SiteRecovery
-    from novacron.orchestration.sources.component import Sources
+    from novacron.orchestration.storage.ceph.component import Ceph
     from novacron.orchestration.storage.component import Storage
+    from novacron.orchestration.storage.images.component import VmImages
+    from novacron.orchestration.storage.lvm.component import Lvm
     from novacron.orchestration.vms.component import Vms
+    from novacron.orchestration.vms.metrics.component import VmMetrics
     from novacron.security import Security
 
     return [

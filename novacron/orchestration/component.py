@@ -22,9 +22,9 @@ from novacron.component import (
 )
 from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
+from novacron.orchestration.frame.peer_access import PeerAccess
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.hooks import Hooks
-from novacron.orchestration.peer_access import PeerAccess
 
 if TYPE_CHECKING:
     from novacron.orchestration.host import Host
@@ -98,7 +98,7 @@ class Orchestration(Announcer, ObservableComponent):
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Open the records. Raises DatabaseError."""
-        from novacron.orchestration.cluster_records import ClusterRecords
+        from novacron.orchestration.frame.cluster_records import ClusterRecords
         from novacron.orchestration.host.wiring import build_host, open_host
 
         # Not at the shutdown: a task that fails then must not wait in its rollback.
@@ -126,7 +126,7 @@ class Orchestration(Announcer, ObservableComponent):
         self.warn(await open_host(self.host, self.context.own.id))
 
     def _data_network(self) -> str:
-        from novacron.orchestration.data_network import named_network
+        from novacron.orchestration.frame.records.data_network import named_network
 
         return named_network(self.context.cluster)
 

@@ -28,16 +28,16 @@ from novacron.component import (
     ObservableComponent,
     Phase,
 )
+from novacron.orchestration.frame.peer_routes import serve_on_demand
+from novacron.orchestration.frame.peers import PeerStartingError
 from novacron.orchestration.host.hooks import Provider
-from novacron.orchestration.peer_routes import serve_on_demand
-from novacron.orchestration.peers import PeerStartingError
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.orchestration.component import Orchestration
-    from novacron.orchestration.controller import BackgroundWork
+    from novacron.orchestration.frame.controller import BackgroundWork
     from novacron.orchestration.host import Host
     from novacron.orchestration.host.context import NodeContext
     from novacron.orchestration.host.hooks import Hook

@@ -8,12 +8,12 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import PropertyMock, patch
 
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.availability.replication.component import VmReplication
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.identity.primaries import PRIMARIES, Primary
-from novacron.orchestration.identity.vm_search import VmSearch
-from novacron.orchestration.replication.component import VmReplication
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.primaries import PRIMARIES, Primary
+from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.nodes.vm_history.vm_search import VmSearch
 from novacron.orchestration.vms.component import Vms
 from novacron.orchestration.vms.power_commands import VmPowerCommands
 from tests.api.calling import on_record

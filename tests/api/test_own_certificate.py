@@ -29,7 +29,7 @@ from novacron.cluster.errors import JoinRefusedError
 from novacron.cluster.trust.authority_client import request_join
 from novacron.component import NodeState
 from novacron.errors import ApiError
-from novacron.orchestration.doctor.api_certificate import check_api_certificate
+from novacron.orchestration.checks.doctor.api_certificate import check_api_certificate
 from novacron.security.errors import CertificateError
 from novacron.security.pki import api_certificate, api_certificate_files
 from novacron.security.pki.join_tokens import JoinTokenText

@@ -15,9 +15,9 @@ import trio
 import trio.testing
 
 from novacron import __version__
+from novacron.orchestration.availability.failover.component import VmFailover
+from novacron.orchestration.checks.doctor.service import Doctor
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.doctor.service import Doctor
-from novacron.orchestration.failover.component import VmFailover
 from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.storage.component import Storage

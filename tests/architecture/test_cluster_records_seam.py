@@ -17,4 +17,4 @@ def test_only_cluster_records_subscribes_or_asks_whether_the_state_has_started()
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Attribute) and node.attr in ONLY_IN_CLUSTER_RECORDS
     }
-    assert users == {"cluster_records.py"}
+    assert users == {"frame/cluster_records.py"}

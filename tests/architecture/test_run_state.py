@@ -13,7 +13,7 @@ from novacron.vm.spec import Move
 from tests.architecture.tree import ROOT, python_files
 
 MOVE_STATES = frozenset(get_args(Move.model_fields["state"].annotation))
-READS_MOVE_STATES = {"spec.py", "catalog/records.py"}
+READS_MOVE_STATES = {"spec.py", "vm_catalog/records.py"}
 """The catalog reads the JSON of other nodes' VMs, which a later release may have written."""
 FOR_FEATURES = {"Phase", "RunState", "restarts_after"}
 COLLECTIONS = {"dict", "set", "list", "Counter", "defaultdict", "deque"}

@@ -253,7 +253,7 @@ TESTED_ELSEWHERE = {
     "cluster/tokens": "api/test_cluster_tokens.py",
     "database/migrations/versions": "database/test_migrations.py",
     "monitoring/alerts": "monitoring/test_rules.py",
-    "orchestration/metrics": "orchestration/nodes/test_history.py",
+    "orchestration/frame/records": "orchestration/sites",
     "orchestration/vms/trash": "orchestration/storage/test_trash.py",
     "vm/backups/serving": "vm/backups/test_disk_server.py",
     "vm/passthrough": "orchestration/vms/test_pci_passthrough.py",

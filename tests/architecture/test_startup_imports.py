@@ -13,6 +13,7 @@ import pytest
 from bench.boot.floor import filter_third_party
 from bench.boot.serving import store_vm
 from novacron.data_directory import DataDirectory
+from tests.architecture.tree import ROOT
 from tests.integration.node_process import NodeProcess, boot_once
 from tests.waiting import wait_until
 
@@ -26,7 +27,7 @@ BOOT_LIBRARIES = {
 NOT_AT_BOOT = (
     *("asyncio", "difflib", "http.client", "multiprocessing", "tarfile", "xml", "novacron.cli"),
     *("importlib.metadata", "novacron.dwcp.pba"),
-    *("novacron.api.operations.requests", "novacron.orchestration.requests"),
+    *("novacron.api.operations.requests", "novacron.orchestration.frame.requests"),
     *("novacron.vm.backups", "novacron.vm.foreign", "novacron.vm.storage.rbd.client"),
     *("novacron.vm.storage.directory.driver", "novacron.vm.storage.transfer"),
     *("novacron.api.logins", "novacron.api.operations.login_requests"),
@@ -34,11 +35,11 @@ NOT_AT_BOOT = (
     *("novacron._native.pages", "novacron.dwcp.guest_memory", "novacron.dwcp.amst.links.v1"),
     "novacron.security.pki.api_certificate",
 )
-FEATURES_AT_BOOT = {"host", "metrics", "vms"}
+PACKAGES_AT_BOOT = {"frame", "host", "vms", "vms.metrics", "vms.trash"}
 """Of all other packages of orchestration, a single node imports only the component."""
 NOT_AT_A_MEMBERS_BOOT = (
     *("novacron.orchestration.migration.source", "novacron.orchestration.scheduler.service"),
-    *("novacron.orchestration.doctor.service", "novacron.vm.foreign"),
+    *("novacron.orchestration.checks.doctor.service", "novacron.vm.foreign"),
     *("novacron.vm.storage.rbd.client", "numpy", "yaml"),
 )
 NOT_IN_A_COMMAND = (
@@ -84,10 +85,10 @@ def test_a_boot_leaves_unused_features_and_heavy_libraries_for_later(place: Path
     modules = json.loads((place / "modules.json").read_bytes())
     assert {"trio", "pydantic"} <= libraries(modules) <= BOOT_LIBRARIES
     assert below(modules, NOT_AT_BOOT) == []
-    names = [name.split(".")[2:] for name in below(modules, ["novacron.orchestration"])]
-    # Each part of `sites` is a feature.
-    names = [name[1:] if name[:1] == ["sites"] else name for name in names]
-    assert {name[0] for name in names if name[1:] not in ([], ["component"])} == FEATURES_AT_BOOT
+    paths = [Path(*name.split(".")) for name in below(modules, ["novacron.orchestration"])]
+    files = [path for path in paths if path.name != "component" and not (ROOT / path).is_dir()]
+    # feature.py stands outside of all packages.
+    assert {".".join(path.parent.parts[2:]) for path in files} - {""} == PACKAGES_AT_BOOT
 
 
 def test_a_node_with_a_cluster_state_leaves_migration_and_the_scheduler_for_later(

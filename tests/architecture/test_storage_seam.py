@@ -22,10 +22,13 @@ STORAGE_INTERNALS = tuple(
 )
 DISK_PATHS = {"volume_file_paths", "new_temp_path", "path_of", "path", "vms", "images", "incoming"}
 HOLDERS = ("pool", "home", "hypervisor", "driver")
-REPORT_DIRECTORIES = {"doctor/pools.py", "selftest/pools.py", "storage/pools.py"}
+REPORT_DIRECTORIES = {"checks/doctor/pools.py", "checks/selftest/pools.py", "storage/pools.py"}
 """They tell operators of a pool's own directory."""
 PACKAGES = {name: target.rsplit(".", 2)[0] for name, target in DRIVERS.items()}
-ADMINISTRATORS = {"novacron.orchestration.ceph": "rbd", "novacron.orchestration.lvm": "lvm"}
+ADMINISTRATORS = {
+    "novacron.orchestration.storage.ceph": "rbd",
+    "novacron.orchestration.storage.lvm": "lvm",
+}
 """The feature that adds a kind of pool may import its driver's package."""
 BUILDS_ON = {"lvm": "directory"}
 """Both have qcow2 chains, which are merged by the same steps."""
@@ -162,7 +165,7 @@ def test_a_driver_and_its_feature_know_only_that_driver() -> None:
     source = "\n".join(f"import {PACKAGES[name]}.driver" for name in ("rbd", "directory"))
     source += "\npool.driver_state"
     assert questions_about_the_kind(source, "novacron.vm.storage.rbd.server") == [2]
-    assert questions_about_the_kind(source, "novacron.orchestration.ceph.pools") == [2, 3]
+    assert questions_about_the_kind(source, "novacron.orchestration.storage.ceph.pools") == [2, 3]
     assert not hasattr(Pool, "server")
     assert {"driver_name", "driver_state", "product"} <= set(Pool._fields)
 

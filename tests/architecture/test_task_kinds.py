@@ -17,7 +17,7 @@ from tests.architecture.tree import ROOT, python_files
 from tests.tasks.plain_traits import PLAIN
 from tests.waiting import DEADLINE
 
-NAME_OPERATIONS = ("api/", "cli/", "security/access/", "orchestration/selftest/")
+NAME_OPERATIONS = ("api/", "cli/", "security/access/", "orchestration/checks/selftest/")
 """Many operations have the name of the task that they start, and these packages list operations."""
 CLIENTS = {
     "novacron/cli/cluster/maintain/checks.py": 1,

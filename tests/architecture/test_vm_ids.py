@@ -54,7 +54,7 @@ MATCHING = {
     "images/locator",  # It matches the names of nodes.
     # These find the node for a call, and answer the gate.
     "failover/stranded",
-    "identity/vm_search",
+    "vm_history/vm_search",
     "nodes/vm_lookup",
     # Their requests may name a VM that no node of the cluster has now.
     "backups/schedules",

@@ -29,7 +29,7 @@ def reach():
     [
         (TRANSPORT, "contracts/test_links.py"),
         (TRANSPORT, "integration/test_transfers.py"),
-        (FENCE, "orchestration/failover/test_failover.py"),
+        (FENCE, "orchestration/availability/failover/test_failover.py"),
         (FENCE, "model/cluster/test_faults.py"),
         (FENCE, "trials/test_seven_nodes.py"),
         (BACKUPS, "integration/test_web_page_backups.py"),

@@ -8,8 +8,8 @@ import pytest
 from guest import build
 from guest.archive import Archive
 from guest.isolation import isolate_network
+from novacron.orchestration.frame.requests import EditVm, OfVm, StopVm
 from novacron.orchestration.networks.requests import AddNic, OfNic
-from novacron.orchestration.requests import EditVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
     CloneVm,
@@ -19,7 +19,6 @@ from novacron.orchestration.storage.requests import (
 )
 from tests.orchestration.conftest import hosts as hosts
 from tests.orchestration.disk_contents import assert_clean, limits
-from tests.orchestration.imports.test_archives import take_in
 from tests.orchestration.migration.test_migrations import move
 from tests.orchestration.qemu_host import (
     MIB,
@@ -35,6 +34,7 @@ from tests.orchestration.qemu_host import (
     until,
 )
 from tests.orchestration.sharing import cluster_of
+from tests.orchestration.storage.test_archive_imports import take_in
 from tests.orchestration.vms.test_hardware import LABEL_OFFSET, bring_isos, change_iso
 from tests.orchestration.vms.test_stalled_guests import refusing_writes, waits
 from tests.vm_names import id_of

@@ -21,7 +21,7 @@ from bench.lab.netns import Lab
 from bench.network.cluster import SHARED_POOL, Cluster, Host
 from guest.build import APPEND, build
 from tests.lab.privilege import needs_lab
-from tests.orchestration.selftest.leftovers import checks_of, contents
+from tests.orchestration.checks.selftest.leftovers import checks_of, contents
 from tests.prerequisites import overlay
 
 pytestmark = [needs_lab, pytest.mark.timeout(900)]

@@ -3,8 +3,8 @@
 import subprocess
 
 from guest.build import APPEND, READY, build
-from novacron.orchestration.selftest.boot_disk import boot_disk
-from novacron.orchestration.selftest.power_cut import DATA_OFFSET_MIB
+from novacron.orchestration.checks.selftest.boot_disk import boot_disk
+from novacron.orchestration.checks.selftest.power_cut import DATA_OFFSET_MIB
 from novacron.units import MIB
 
 

@@ -5,9 +5,9 @@ import subprocess
 import pytest
 
 from novacron.parsing.project_names import TEST_PROJECT_MARK
-from tests.orchestration.selftest.leftovers import contents
-from tests.orchestration.selftest.test_one_node import guests_of_the_test
-from tests.orchestration.selftest.test_one_node import node as node
+from tests.orchestration.checks.selftest.leftovers import contents
+from tests.orchestration.checks.selftest.test_one_node import guests_of_the_test
+from tests.orchestration.checks.selftest.test_one_node import node as node
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(600)

@@ -5,11 +5,11 @@
 from guest.build import build
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.storage.requests import RestoreSnapshot
+from tests.orchestration.availability.failover.test_failover import etcd, sharing
 from tests.orchestration.backups.nodes import migrate
-from tests.orchestration.ceph.test_pools import delete_all, pair, snapshot
 from tests.orchestration.disk_contents import move
-from tests.orchestration.failover.test_failover import etcd, sharing
 from tests.orchestration.qemu_host import answering, boot, bring, do, shell, until
+from tests.orchestration.storage.ceph.test_pools import delete_all, pair, snapshot
 from tests.orchestration.tpm_guest import READ, store, store_and_wait
 from tests.vm_names import vm_named
 

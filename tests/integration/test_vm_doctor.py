@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.doctor.trial_vm import ID_NAMESPACE
+from novacron.orchestration.checks.doctor.trial_vm import ID_NAMESPACE
 from tests.integration.commands import run_here
 from tests.integration.joining_nodes import Machine
 from tests.vm.launching import nothing_left

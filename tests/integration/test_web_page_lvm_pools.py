@@ -6,7 +6,7 @@ from novacron.units import GIB
 from tests.integration.test_web_page import browser as browser
 from tests.integration.test_web_page import log_in, look, submit, visit
 from tests.integration.two_nodes import local_nodes
-from tests.orchestration.lvm.nodes import lun_with_hosts
+from tests.orchestration.storage.lvm.nodes import lun_with_hosts
 
 pytestmark = pytest.mark.slow
 ALERT = "dialog [role=alert]"

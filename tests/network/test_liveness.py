@@ -9,7 +9,7 @@ from novacron.network.liveness import MAX_PINGED_PEERS, Liveness
 from novacron.network.members import HEARD
 from novacron.network.registry import SessionRegistry
 from novacron.network.session import PeerSession
-from novacron.orchestration.peers import MAX_SILENT_PINGS
+from novacron.orchestration.frame.peers import MAX_SILENT_PINGS
 from novacron.protocol.codes import GoodbyeReason
 from novacron.protocol.events import Closed
 from novacron.protocol.session import LocalParty

@@ -3,7 +3,7 @@
 import os
 from typing import NamedTuple
 
-from novacron.orchestration.requests import EditVm
+from novacron.orchestration.frame.requests import EditVm
 from tests.orchestration.qemu_host import MIB, until
 from tests.vm_names import vm_named
 

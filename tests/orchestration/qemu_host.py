@@ -24,10 +24,10 @@ from novacron.network import Network
 from novacron.node.composition import component_classes
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, FeatureServices, Loads
+from novacron.orchestration.frame.peer_access import PeerAccess
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.requests import CreateVm, Execute
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.peer_access import PeerAccess
-from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import CreateVm, Execute
 from novacron.orchestration.scheduler.planner import plan_vm
 from novacron.orchestration.sites.pairing.component import SitePairing
 from novacron.orchestration.storage.requests import OfTrashEntry, RestoreSnapshot, TakeSnapshot

@@ -13,7 +13,7 @@ from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.sealing.keys import ClusterKeys, id_of, seal_with
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.failover.requests import RecoverVm
+from novacron.orchestration.availability.failover.requests import RecoverVm
 from tests.orchestration.qemu_host import Host, ended, until
 from tests.orchestration.twins import Switchboard
 

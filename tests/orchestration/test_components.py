@@ -15,12 +15,12 @@ from novacron.component import ComponentState, Criticality, HealthDepth, HealthS
 from novacron.node.composition import component_classes
 from novacron.orchestration import component, feature
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.controller import Controller
-from novacron.orchestration.metrics.wiring import MetricServices
-from novacron.orchestration.peers import NodePeers, PeerStartingError
-from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm, StopVm
+from novacron.orchestration.frame.controller import Controller
+from novacron.orchestration.frame.peers import NodePeers, PeerStartingError
+from novacron.orchestration.frame.requests import CreateVm, DeleteVm, EditVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import TakeSnapshot
 from novacron.orchestration.storage.snapshots import RemoveFile
+from novacron.orchestration.vms.metrics.wiring import MetricServices
 from novacron.pacing.retry import RetryPolicy
 from novacron.security.access.policy import RULES
 from novacron.tasks.queue import TaskContext

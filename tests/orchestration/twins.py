@@ -10,7 +10,12 @@ import trio
 
 from novacron._native.handover import Handover
 from novacron.errors import NetworkError, NovaCronError
-from novacron.orchestration.peers import Node, UnknownRequestError, call_handler, unwrap_response
+from novacron.orchestration.frame.peers import (
+    Node,
+    UnknownRequestError,
+    call_handler,
+    unwrap_response,
+)
 
 
 class Switchboard:

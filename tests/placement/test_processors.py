@@ -2,7 +2,7 @@
 
 import pytest
 
-from novacron.orchestration.requests import CreateVm
+from novacron.orchestration.frame.requests import CreateVm
 from novacron.placement.processors import (
     BASE,
     LEVELS,

@@ -15,9 +15,9 @@ from novacron.cluster.collections.collection import Collection, T
 from novacron.cluster.members import CERTIFICATES, MEMBERS
 from novacron.cluster.trust.authority_records import JOIN_TOKENS, REVOCATIONS
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.images.records import IMAGE_USES, IMAGES, POOLS
 from novacron.orchestration.nodes.name_records import VM_NAMES
+from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.storage.images.records import IMAGE_USES, IMAGES, POOLS
 from novacron.security.pki import join_tokens
 from tests.integration.joining_nodes import Machine
 from tests.lab.privilege import needs_lab

@@ -37,7 +37,7 @@ changed = given_settings(parser.parse_args("vm edit web --sockets 3".split()))
 
 from types import SimpleNamespace
 from novacron.api.operations.response_models import VmSummary
-from novacron.orchestration.requests import CreateVm, EditVm
+from novacron.orchestration.frame.requests import CreateVm, EditVm
 from novacron.orchestration.vms import blueprint, views
 from novacron.orchestration.host.inventory import Inventory
 from novacron.vm.spec import Vm

@@ -29,7 +29,7 @@ from novacron.api.logins.records import (
 )
 from novacron.cluster.state.errors import StateUnavailableError, VoterRequiredError
 from novacron.cluster.state.store import MAX_CHANGES, Delete, Expect, Put
-from novacron.orchestration.projects.records import PROJECTS
+from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.record import Record
 
 if TYPE_CHECKING:

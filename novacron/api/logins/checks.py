@@ -13,7 +13,7 @@ from novacron.api.logins.person import Person
 from novacron.api.logins.records import GROUPS, LOGINS, PROVIDERS, USERS
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.tokens.lookups import LookupLimit
-from novacron.orchestration.projects.records import PROJECTS
+from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.pacing.rates import address_key
 from novacron.security.access.token_policy import LOGIN_PREFIX, hash_token, parse_token_id
 

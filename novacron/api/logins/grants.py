@@ -32,7 +32,12 @@ from novacron.api.logins.records import (
     User,
     group_key,
 )
-from novacron.orchestration.projects.records import PROJECTS, all_projects, project_id, project_name
+from novacron.orchestration.frame.records.projects import (
+    PROJECTS,
+    all_projects,
+    project_id,
+    project_name,
+)
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.security.access.roles import Role
 from novacron.tasks import conditions

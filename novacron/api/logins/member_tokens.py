@@ -31,7 +31,7 @@ from novacron.cluster.tokens.lookups import (
     LookupsLimitedError,
 )
 from novacron.cluster.tokens.state_tokens import LOOKUP_TIMEOUT_SECONDS, TokenRecord
-from novacron.orchestration.projects.records import PROJECTS, Project
+from novacron.orchestration.frame.records.projects import PROJECTS, Project
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.security.access import resources, token_policy
 from novacron.security.access.roles import Principal, Role

@@ -10,7 +10,7 @@ from novacron.api.logins.accounts import QUORUM_TIMEOUT_SECONDS, Accounts, quoru
 from novacron.api.logins.person import live_grants
 from novacron.api.logins.records import GROUPS, USERS, Grant, Roles
 from novacron.errors import NovaCronError
-from novacron.orchestration.projects.records import PROJECTS
+from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.record import Record
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from novacron.api.logins.records import Group, Login, Provider, Roles, User, group_key
-from novacron.orchestration.projects.records import Project
+from novacron.orchestration.frame.records.projects import Project
 from novacron.pacing.rates import address_key
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.record import Record

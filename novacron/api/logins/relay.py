@@ -28,10 +28,10 @@ from novacron.cluster.state.store import Revision
 from novacron.errors import NetworkError, NovaCronError, RateLimitedError
 from novacron.network.errors import RequestFailedError
 from novacron.network.session import STATUS_STARTING, STATUS_UNKNOWN_METHOD
+from novacron.orchestration.frame.peer_calls import PeerMessage
+from novacron.orchestration.frame.peers import MAX_SILENT_PINGS
 from novacron.orchestration.nodes.calls import IF_MATCH
 from novacron.orchestration.nodes.forwarder import error_from_problem
-from novacron.orchestration.peer_calls import PeerMessage
-from novacron.orchestration.peers import MAX_SILENT_PINGS
 from novacron.pacing.rates import address_key
 from novacron.security.access.token_policy import PREFIX as NODE_TOKEN_PREFIX
 

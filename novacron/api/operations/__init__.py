@@ -4,7 +4,7 @@ To add an operation:
 
 1. Write its handler in the module of its subject, under ``@operation(name, route)``; ``vms.py`` has
    examples. A new module's group goes into ``_GROUPS`` below.
-2. Declare the request in ``requests.py`` (about VMs: ``novacron/orchestration/requests.py``) and
+2. Declare the request in ``requests.py`` (about VMs: ``novacron/orchestration/frame/requests.py``) and
    the response in ``novacron/responses/``. The handler's annotations name both.
 3. If its action is new, give it a role in ``novacron/security/access/policy.py``, with
    ``changes=True`` unless the method is GET.

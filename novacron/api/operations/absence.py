@@ -17,11 +17,11 @@ from novacron.cluster.tokens.state_tokens import API_TOKENS
 from novacron.errors import Missing, NotFoundError, missing_of
 from novacron.monitoring.alerts.records import RECEIVERS
 from novacron.orchestration.backups.records import MEMBER_SCHEDULES, SCHEDULES, TARGETS
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.pairings import PAIRINGS
+from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.orchestration.networks.records import NETWORKS
-from novacron.orchestration.projects.records import PROJECTS
 from novacron.orchestration.sites.copies.records import COPIES
-from novacron.orchestration.sites.pairing.records import PAIRINGS
 from novacron.orchestration.sites.protection.records import PROGRESS, PROTECTIONS
 from novacron.pacing.timeouts import hang_timeout
 

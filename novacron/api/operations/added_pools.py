@@ -5,17 +5,22 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, closed, operation
-from novacron.orchestration.ceph.component import Ceph
-from novacron.orchestration.failover.component import VmFailover
-from novacron.orchestration.lvm.component import Lvm
+from novacron.orchestration.availability.failover.component import VmFailover
+from novacron.orchestration.storage.ceph.component import Ceph
 from novacron.orchestration.storage.component import Storage
+from novacron.orchestration.storage.lvm.component import Lvm
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
-    from novacron.orchestration.ceph.pools import CephPools
-    from novacron.orchestration.ceph.requests import AddPool, RemovePool
-    from novacron.orchestration.lvm.requests import AddLvmPool, AdoptVm, RestorePool, UnlockPool
+    from novacron.orchestration.storage.ceph.pools import CephPools
+    from novacron.orchestration.storage.ceph.requests import AddPool, RemovePool
+    from novacron.orchestration.storage.lvm.requests import (
+        AddLvmPool,
+        AdoptVm,
+        RestorePool,
+        UnlockPool,
+    )
     from novacron.orchestration.storage.requests import AddSharedPool, OfPool
 
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from novacron.api.errors import NotHereError
 from novacron.api.operations.operation import Group, closed, members, operation
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
 
 if TYPE_CHECKING:
     from novacron import responses

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.backups import requests
-    from novacron.orchestration.requests import OfVm
+    from novacron.orchestration.frame.requests import OfVm
 
 _TARGET = "/backup-targets/{target}"
 

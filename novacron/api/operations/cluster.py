@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from novacron.api.operations.operation import Group, closed, members, operation
-from novacron.orchestration.failover.component import VmFailover
+from novacron.orchestration.availability.failover.component import VmFailover
+from novacron.orchestration.checks.selftest.component import SelfTest
 from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.nodes.component import Nodes
-from novacron.orchestration.selftest.component import SelfTest
 from novacron.orchestration.vms.component import Vms
 from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
     from novacron.api.operations.node_vms import DeletedVms, NodeVms
     from novacron.api.operations.remote_vms import EncodedVms
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration.failover.requests import RecoverVm
+    from novacron.orchestration.availability.failover.requests import RecoverVm
+    from novacron.orchestration.checks.selftest.requests import RunClusterTest
+    from novacron.orchestration.frame.requests import ListTasks
     from novacron.orchestration.nodes.headlines import AffectedVm
     from novacron.orchestration.nodes.neighbours import Neighbour
     from novacron.orchestration.nodes.requests import ListAll, OfHost, OfVmName
-    from novacron.orchestration.requests import ListTasks
-    from novacron.orchestration.selftest.requests import RunClusterTest
 
 
 class Cluster(Group):
@@ -70,7 +70,7 @@ class Cluster(Group):
             failover = None
         stranded = await failover.stranded.list(neighbours, projects) if failover else []
         from novacron.api.operations import remote_vms
-        from novacron.orchestration.identity.listings import Listings
+        from novacron.orchestration.nodes.vm_history.listings import Listings
 
         neighbours = await self._without_deleted(neighbours)
         nodes = [_peer_status_to_json(one) for one in neighbours]
@@ -95,7 +95,7 @@ class Cluster(Group):
     @members(shows="former_names")
     async def former_names(self, caller: Caller, request: Nothing) -> responses.FormerVmNames:
         """List the last eight names that each VM had before a rename, a move or a restore."""
-        from novacron.orchestration.identity.census import take_census
+        from novacron.orchestration.nodes.vm_history.census import take_census
 
         context = self._orchestration.context
         neighbours: Sequence[Neighbour] = ()
@@ -289,8 +289,8 @@ class Cluster(Group):
 
     async def _locate_vms(self, asked: Sequence[Neighbour]) -> NodeVms:
         from novacron.api.operations.node_vms import NodeVms
-        from novacron.orchestration.identity.census import take_census
-        from novacron.orchestration.identity.listings import Listings
+        from novacron.orchestration.nodes.vm_history.census import take_census
+        from novacron.orchestration.nodes.vm_history.listings import Listings
 
         context, nodes = self._orchestration.context, await self._use(Nodes)
         neighbours = await self._without_deleted(asked)

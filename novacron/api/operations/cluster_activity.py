@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.cluster_reader import ClusterReader
     from novacron.api.operations.requests import ReadCluster, ReadClusterAudit
-    from novacron.orchestration.requests import ReadClusterEvents, ReadEvents
+    from novacron.orchestration.frame.requests import ReadClusterEvents, ReadEvents
 
 
 class ClusterActivity(Group):

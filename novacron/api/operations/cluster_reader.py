@@ -13,6 +13,8 @@ from novacron.api.operations.requests import Nothing, ReadAudit
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.files import documents
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.requests import ReadEvents
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.nodes.missing import (
     MissingNode,
@@ -20,8 +22,6 @@ from novacron.orchestration.nodes.missing import (
     missing_from_timeout,
 )
 from novacron.orchestration.nodes.neighbours import find_node
-from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import ReadEvents
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Services
     from novacron.api.operations.requests import ReadClusterAudit
+    from novacron.orchestration.frame.requests import ReadClusterEvents
     from novacron.orchestration.nodes.forwarder import Forwarder
-    from novacron.orchestration.requests import ReadClusterEvents
 
 TIMEOUT_SECONDS: Final = 3.0
 AUDIT_TIMEOUT_SECONDS: Final = 6.0  # Longer, because an audit search reads files.

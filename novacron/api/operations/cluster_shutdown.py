@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, closed, operation
-from novacron.orchestration.shutdown.component import ClusterShutdown
+from novacron.orchestration.nodes.shutdown.component import ClusterShutdown
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration.shutdown.requests import ShutDownCluster
+    from novacron.orchestration.nodes.shutdown.requests import ShutDownCluster
 
 
 class Shutdown(Group):

@@ -15,8 +15,8 @@ import trio
 from novacron.component import NodeState
 from novacron.environment.probes.storage import measure_space
 from novacron.errors import NovaCronError
-from novacron.orchestration.drains.component import Drains
-from novacron.orchestration.metrics.component import VmMetrics
+from novacron.orchestration.availability.drains.component import Drains
+from novacron.orchestration.frame.peer_calls import Empty
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.nodes.condition import (
     Reason,
@@ -29,8 +29,8 @@ from novacron.orchestration.nodes.condition import (
     with_quorum_exposure,
     worst,
 )
-from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.vms.component import Vms
+from novacron.orchestration.vms.metrics.component import VmMetrics
 from novacron.vm.storage.pool import LOCAL
 
 if TYPE_CHECKING:

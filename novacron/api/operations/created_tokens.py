@@ -10,8 +10,7 @@ import trio
 from pydantic import Field
 
 from novacron.errors import NetworkError, NovaCronError, UnavailableError
-from novacron.orchestration.nodes.missing import MissingNode, missing_from_error
-from novacron.orchestration.peer_calls import (
+from novacron.orchestration.frame.peer_calls import (
     Empty,
     PeerCall,
     PeerMessage,
@@ -19,7 +18,8 @@ from novacron.orchestration.peer_calls import (
     Response,
     ask_each,
 )
-from novacron.orchestration.peers import Node, Peers, UnknownRequestError
+from novacron.orchestration.frame.peers import Node, Peers, UnknownRequestError
+from novacron.orchestration.nodes.missing import MissingNode, missing_from_error
 from novacron.pacing.timeouts import hang_timeout
 from novacron.security.access.tokens import MAX_TOKENS
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, closed, members, operation
-from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.storage.component import Storage
+from novacron.orchestration.storage.images.component import VmImages
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration.images.requests import (
+    from novacron.orchestration.storage.images.requests import (
         ImportImage,
         ListImages,
         OfClusterImage,

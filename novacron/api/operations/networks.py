@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
+    from novacron.orchestration.frame.requests import OfVm
     from novacron.orchestration.networks import requests
-    from novacron.orchestration.requests import OfVm
 
 
 class Networks(Group):

@@ -13,10 +13,10 @@ from novacron.api.operations.operation import Group, closed, operation
 from novacron.log.component import FILE_NAME
 from novacron.log.pages import read_page
 from novacron.log.records import LogFilter
-from novacron.orchestration.doctor.component import HostDoctor
-from novacron.orchestration.drains.component import Drains
-from novacron.orchestration.metrics.component import VmMetrics
+from novacron.orchestration.availability.drains.component import Drains
+from novacron.orchestration.checks.doctor.component import HostDoctor
 from novacron.orchestration.vms.component import Vms
+from novacron.orchestration.vms.metrics.component import VmMetrics
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
     from novacron.api.operations.log_requests import ReadNodeLog
     from novacron.api.operations.requests import Nothing
     from novacron.network import Network
-    from novacron.orchestration.addresses.requests import SetDataNetwork, SetSecondAddress
-    from novacron.orchestration.addresses.second_address import SecondAddress
-    from novacron.orchestration.doctor.requests import RunDoctor
-    from novacron.orchestration.drains.requests import DrainNode
-    from novacron.orchestration.metrics.requests import ReadUsage
-    from novacron.orchestration.requests import Cordon
+    from novacron.orchestration.availability.drains.requests import DrainNode
+    from novacron.orchestration.checks.doctor.requests import RunDoctor
+    from novacron.orchestration.frame.requests import Cordon
+    from novacron.orchestration.nodes.addresses.requests import SetDataNetwork, SetSecondAddress
+    from novacron.orchestration.nodes.addresses.second_address import SecondAddress
+    from novacron.orchestration.vms.metrics.requests import ReadUsage
 
 
 class Node(Group):
@@ -162,8 +162,8 @@ class Addresses(Group):
     @closed()
     async def data_network(self, caller: Caller, request: Nothing) -> responses.DataNetwork:
         """Get the network for migrations, replicas and transfers, and each node's address in it."""
-        from novacron.orchestration.addresses import views
-        from novacron.orchestration.data_network import named_network
+        from novacron.orchestration.frame.records.data_network import named_network
+        from novacron.orchestration.nodes.addresses import views
 
         cluster = self._orchestration.context.cluster
         await cluster.load(within=5.0)
@@ -175,7 +175,7 @@ class Addresses(Group):
         self, caller: Caller, request: SetDataNetwork
     ) -> responses.DataNetwork:
         """Name the network for migrations, replicas and transfers. Open links move to it."""
-        from novacron.orchestration.addresses.views import parse_subnet
+        from novacron.orchestration.nodes.addresses.views import parse_subnet
 
         caller.facts["subnet"] = request.subnet
         return await self._name_data_network(parse_subnet(request.subnet))
@@ -197,17 +197,17 @@ class Addresses(Group):
         return second
 
     async def _addresses(self, notes: Sequence[str] = ()) -> responses.NodeAddresses:
-        from novacron.orchestration.addresses.etcd import etcd_networks
-        from novacron.orchestration.addresses.views import node_addresses
-        from novacron.orchestration.data_network import named_network
+        from novacron.orchestration.frame.records.data_network import named_network
+        from novacron.orchestration.nodes.addresses.etcd import etcd_networks
+        from novacron.orchestration.nodes.addresses.views import node_addresses
 
         subnet = named_network(self._orchestration.context.cluster)
         etcd = await etcd_networks(self._orchestration.context.cluster)
         return node_addresses(self._network, subnet, etcd, notes)
 
     async def _name_data_network(self, subnet: str) -> responses.DataNetwork:
-        from novacron.orchestration.addresses import views
-        from novacron.orchestration.data_network import name_network
+        from novacron.orchestration.frame.records.data_network import name_network
+        from novacron.orchestration.nodes.addresses import views
 
         await name_network(self._orchestration.context.cluster, subnet)
         return await views.data_network(self._network, subnet)

@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.cluster.state.errors import StateError
-from novacron.orchestration.catalog.records import TAKEOVERS, VMS, takeover_key
 from novacron.orchestration.fence.keys import TAKEN_PREFIX
+from novacron.orchestration.nodes.vm_catalog.records import TAKEOVERS, VMS, takeover_key
 from novacron.orchestration.nodes.vm_list import VmList
 from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.orchestration.cluster_records import ClusterRecords
-    from novacron.orchestration.identity.core import Census, KnownVm
+    from novacron.orchestration.frame.cluster_records import ClusterRecords
+    from novacron.orchestration.frame.peers import Node
     from novacron.orchestration.nodes.neighbours import Neighbour
-    from novacron.orchestration.peers import Node
+    from novacron.orchestration.nodes.vm_history.core import Census, KnownVm
 
 READ_SECONDS: Final = 0.5
 RETRY_SECONDS: Final = 30.0

@@ -6,16 +6,16 @@ from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, closed, members, operation
 from novacron.api.operations.vms import NEW_VM_FIELDS
-from novacron.orchestration.drains.component import Drains
+from novacron.orchestration.availability.drains.component import Drains
 from novacron.orchestration.scheduler.component import Scheduling
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.base_requests import Nothing
     from novacron.api.operations.caller import Caller
-    from novacron.orchestration.balancing.requests import SetBalancing
-    from novacron.orchestration.drains.requests import Rebalance
-    from novacron.orchestration.requests import CreateVm, OfVm
+    from novacron.orchestration.availability.drains.requests import Rebalance
+    from novacron.orchestration.frame.requests import CreateVm, OfVm
+    from novacron.orchestration.scheduler.balancing.requests import SetBalancing
 
 
 class Placement(Group):
@@ -57,7 +57,7 @@ class Placement(Group):
     @closed()
     async def balancing(self, caller: Caller, request: Nothing) -> responses.Balancing:
         """Get the settings of automatic balancing, its last check and its latest migrations."""
-        from novacron.orchestration.balancing.settings import read_balancing
+        from novacron.orchestration.scheduler.balancing.settings import read_balancing
 
         return await read_balancing(self._orchestration.context)
 
@@ -65,7 +65,7 @@ class Placement(Group):
     @closed()
     async def set_balancing(self, caller: Caller, request: SetBalancing) -> responses.Balancing:
         """Turn automatic balancing on or off, or change its settings."""
-        from novacron.orchestration.balancing.settings import set_balancing
+        from novacron.orchestration.scheduler.balancing.settings import set_balancing
 
         caller.facts["settings"] = request.model_dump(exclude_none=True)
         return await set_balancing(self._orchestration.context, request)

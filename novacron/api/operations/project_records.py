@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Final
 
 from novacron.api.errors import UnauthenticatedError
 from novacron.cluster.state.errors import StateError
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.projects.core import not_found_error
-from novacron.orchestration.projects.namesakes import history_start
-from novacron.orchestration.projects.records import (
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.projects import (
     DELETIONS,
     ID_LENGTH,
     PROJECTS,
     Project,
     project_name,
 )
+from novacron.orchestration.projects.core import not_found_error
+from novacron.orchestration.projects.namesakes import history_start
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.security.access.resources import STAMP, projects_in, without_stamp
 from novacron.vm.errors import VmUnavailableError

@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from novacron.api.operations import login_requests
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
+    from novacron.orchestration.frame.records.projects import Project
     from novacron.orchestration.projects import requests
-    from novacron.orchestration.projects.records import Project
 
 
 class ProjectOperations(Group):

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, members, operation
-from novacron.orchestration.replication.component import VmReplication
+from novacron.orchestration.availability.replication.component import VmReplication
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration.replication.requests import CloneReplica, OfReplica
+    from novacron.orchestration.availability.replication.requests import CloneReplica, OfReplica
 
 
 class Replicas(Group):

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from novacron.api.operations.operation import Group, closed, operation
-from novacron.orchestration.sources.component import Sources
+from novacron.orchestration.imports.sources.component import Sources
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration.requests import OfVm
-    from novacron.orchestration.sources import requests
+    from novacron.orchestration.frame.requests import OfVm
+    from novacron.orchestration.imports.sources import requests
 
 _SOURCE: Final = "/sources/{source}"
 _SLOW: Final = "extra_seconds"

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final, cast
 import trio
 
 from novacron.api.typed_tasks import resource_in
+from novacron.orchestration.frame.requests import FollowEvents, WatchTask
 from novacron.orchestration.nodes.component import Nodes
-from novacron.orchestration.requests import FollowEvents, WatchTask
 from novacron.tasks.events import Event
 from novacron.tasks.record import ENDED
 from novacron.tasks.resources import for_event
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.orchestration.component import Orchestration
-    from novacron.orchestration.peers import Node
+    from novacron.orchestration.frame.peers import Node
 
 _TASK_ID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 

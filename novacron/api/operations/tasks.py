@@ -10,7 +10,7 @@ from novacron.tasks.visibility import event_filter
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
-    from novacron.orchestration import requests
+    from novacron.orchestration.frame import requests
 
 
 class Tasks(Group):

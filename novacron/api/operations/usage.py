@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, members, operation
-from novacron.orchestration.metrics.component import VmMetrics
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.vms.metrics.component import VmMetrics
 
 if TYPE_CHECKING:
     from novacron import responses

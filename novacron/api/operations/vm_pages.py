@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.remote_vms import list_remote_vms
-from novacron.orchestration.identity.listings import Listings
+from novacron.orchestration.nodes.vm_history.listings import Listings
 from novacron.parsing.project_names import project_of
 from novacron.units import VmId
 

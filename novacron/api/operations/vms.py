@@ -5,24 +5,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, members, operation
-from novacron.orchestration.failover.component import VmFailover
-from novacron.orchestration.images.component import VmImages
-from novacron.orchestration.metrics.component import VmMetrics
+from novacron.orchestration.availability.failover.component import VmFailover
+from novacron.orchestration.imports.sources.component import Sources
 from novacron.orchestration.migration.component import Migration
 from novacron.orchestration.scheduler.component import Scheduling
-from novacron.orchestration.sources.component import Sources
 from novacron.orchestration.storage.component import Storage
+from novacron.orchestration.storage.images.component import VmImages
 from novacron.orchestration.vms.component import Vms
+from novacron.orchestration.vms.metrics.component import VmMetrics
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration.images.requests import ChangeCdrom
-    from novacron.orchestration.imports import requests as import_requests
-    from novacron.orchestration.metrics.requests import ReadVmUsage
-    from novacron.orchestration.migration.requests import MigrateVm
-    from novacron.orchestration.requests import (
+    from novacron.orchestration.frame.requests import (
         CreateVm,
         DeleteVm,
         EditVm,
@@ -32,6 +28,9 @@ if TYPE_CHECKING:
         RestartVm,
         StopVm,
     )
+    from novacron.orchestration.imports import requests as import_requests
+    from novacron.orchestration.migration.requests import MigrateVm
+    from novacron.orchestration.storage.images.requests import ChangeCdrom
     from novacron.orchestration.storage.requests import (
         AddDisk,
         ChangeFirmware,
@@ -46,6 +45,7 @@ if TYPE_CHECKING:
         RestoreSnapshot,
         TakeSnapshot,
     )
+    from novacron.orchestration.vms.metrics.requests import ReadVmUsage
 
 # `bridge`, `pci_devices`, `host_loopback`, `anti_spoofing` and `trunk` are left to the admission of
 # the VM, which knows what its project allows.

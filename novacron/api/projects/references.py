@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from novacron.api.errors import ForbiddenError
 from novacron.api.operations.operation import Group
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.projects.core import not_found_error
+from novacron.orchestration.storage.images.component import VmImages
 from novacron.parsing.project_names import (
     DEFAULT_PROJECT,
     SEPARATOR,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from novacron.api.operations.single_items import only
-from novacron.orchestration.images.users import is_user_in
+from novacron.orchestration.storage.images.users import is_user_in
 from novacron.parsing.project_names import DEFAULT_PROJECT, SEPARATOR
 from novacron.security.access.resources import projects_in
 from novacron.tasks.visibility import lists_event, lists_task

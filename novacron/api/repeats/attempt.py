@@ -15,6 +15,7 @@ from novacron.api.repeats.errors import in_use_error, is_refusal, unavailable_er
 from novacron.api.repeats.records import KeyRecord
 from novacron.cluster.state.store import Delete, Entry, Expect, Put
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import UnknownRequestError
 from novacron.orchestration.nodes.calls import (
     CALL,
     CALL_ONCE,
@@ -24,7 +25,6 @@ from novacron.orchestration.nodes.calls import (
     KeyedRequest,
     SendCall,
 )
-from novacron.orchestration.peers import UnknownRequestError
 from novacron.tasks.queue import TASK_IDS
 
 if TYPE_CHECKING:

@@ -30,7 +30,7 @@ from novacron.api.rest.validation import parse_request
 from novacron.api.shaping import shaped
 from novacron.errors import NotFoundError, NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, StopSignal, respond_in_parts
-from novacron.orchestration.failover.component import VmFailover
+from novacron.orchestration.availability.failover.component import VmFailover
 from novacron.orchestration.host.vm_references import matching_vms
 from novacron.security.access.policy import RULES
 from novacron.units import VmId
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from novacron.api.operations import requests
     from novacron.api.projects.guard import CallGuard
     from novacron.api.repeats.service import Repeats
-    from novacron.orchestration.failover.stranded import StrandedVms
+    from novacron.orchestration.availability.failover.stranded import StrandedVms
 
 REMOTE_READ_TIMEOUT_SECONDS = 4.0  # Then a VM is read from the cluster state instead of its node.
 ATTENTION_SECONDS = 5.0  # For this long after a call, the node gets each change of a VM at once.

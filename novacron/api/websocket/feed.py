@@ -18,7 +18,7 @@ from novacron.tasks.events import Event, Events, Shows
 
 if TYPE_CHECKING:
     from novacron.api.operations.task_events import TaskEvents
-    from novacron.orchestration.requests import FollowEvents
+    from novacron.orchestration.frame.requests import FollowEvents
 
 MAX_CONNECTION_FRACTION = 0.75  # Of connections and open files; the rest is for calls and probes.
 BATCH_SIZE = 64  # Events per write, and clients written to before yielding to other tasks.

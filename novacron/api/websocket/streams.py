@@ -54,10 +54,10 @@ from novacron.http.websocket import (
     serve_websocket,
     unwrap_group,
 )
-from novacron.orchestration.images.component import VmImages
-from novacron.orchestration.requests import ReadLog
-from novacron.orchestration.sources.component import Sources
+from novacron.orchestration.frame.requests import ReadLog
+from novacron.orchestration.imports.sources.component import Sources
 from novacron.orchestration.storage.component import Storage
+from novacron.orchestration.storage.images.component import VmImages
 from novacron.orchestration.vms.component import Vms
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.record import Record
@@ -70,9 +70,9 @@ if TYPE_CHECKING:
 
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Operation, Response
-    from novacron.orchestration.images.requests import SendImage
+    from novacron.orchestration.frame.requests import FollowEvents, OfVm, OpenConsole, OpenPort
     from novacron.orchestration.imports import requests as import_requests
-    from novacron.orchestration.requests import FollowEvents, OfVm, OpenConsole, OpenPort
+    from novacron.orchestration.storage.images.requests import SendImage
 
 STOPPED = "the node is shutting down; reconnect once it is back"
 TOKEN_RECHECK_SECONDS = 5.0

@@ -31,9 +31,9 @@ def shut_down_host_guests(args: argparse.Namespace) -> int:
         DataDirectoryUnusableError,
     )
     from novacron.orchestration.backups.host_shutdown import serve_backup
-    from novacron.orchestration.live_copies.host_shutdown import serve_source
-    from novacron.orchestration.sources.host_shutdown import saved_address
+    from novacron.orchestration.imports.sources.host_shutdown import saved_address
     from novacron.orchestration.vms.host_shutdown import shut_down_guests
+    from novacron.orchestration.vms.live_copies.host_shutdown import serve_source
 
     node = StoredNode(args, change=True)
     outcomes: list[ShutdownOutcome] = []

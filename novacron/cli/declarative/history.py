@@ -13,9 +13,9 @@ from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.vm_changes import DEAD_RULES
 from novacron.cli.declarative.vm_creation import create_request
 from novacron.cli.declarative.vm_state import ROOT_DISK, attachment, read_firewall
-from novacron.orchestration.hardware_requests import implied_fields
+from novacron.orchestration.frame.hardware_requests import implied_fields
+from novacron.orchestration.frame.requests import NewNic
 from novacron.orchestration.networks.firewall_rules import parse_traffic
-from novacron.orchestration.requests import NewNic
 from novacron.placement.processors import AUTO
 from novacron.vm.settings import SETTINGS
 

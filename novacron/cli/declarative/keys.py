@@ -19,10 +19,10 @@ from novacron.cli.vm import arguments
 from novacron.cli.vm.disks import parse_bandwidth
 from novacron.cli.vm.setting_options import PARSERS
 from novacron.orchestration.backups.requests import SetBackupSchedule
+from novacron.orchestration.frame.records.pairings import DEFAULT_MIN_HISTORY_SECONDS
+from novacron.orchestration.frame.requests import CreateVm, NewNic
 from novacron.orchestration.networks.requests import CreateNetwork, EditFirewall
 from novacron.orchestration.projects.requests import ProjectSettings
-from novacron.orchestration.requests import CreateVm, NewNic
-from novacron.orchestration.sites.pairing.records import DEFAULT_MIN_HISTORY_SECONDS
 from novacron.orchestration.sites.pairing.requests import GrantChanges
 from novacron.orchestration.sites.protection.requests import ProtectVms
 from novacron.orchestration.sites.protection.selection import DEFAULT_POLICY

@@ -16,9 +16,9 @@ from novacron.cli.declarative.site import Site
 from novacron.cli.declarative.vm_creation import create_request
 from novacron.cli.declarative.vm_state import ROOT_DISK
 from novacron.cli.projects import NO_LIMIT
+from novacron.orchestration.frame.records.projects import Quota
+from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.projects.core import NOTHING, Claim, Use, check_quota
-from novacron.orchestration.projects.records import Quota
-from novacron.orchestration.requests import CreateVm
 from novacron.units import MIB
 from novacron.vm.errors import ProjectQuotaError
 

@@ -20,8 +20,8 @@ from novacron.cli.declarative.vm_state import (
     keeps_running,
     read_state,
 )
+from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.networks.requests import EditNic
-from novacron.orchestration.requests import EditVm
 from novacron.orchestration.storage.requests import AddDisk
 from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.settings import SETTINGS

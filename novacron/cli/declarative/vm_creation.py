@@ -12,7 +12,7 @@ from novacron.cli.declarative.values import peer_name
 from novacron.cli.declarative.vm_state import ROOT_DISK
 from novacron.cli.sizes import parse_disk_size
 from novacron.cli.vm.create import DEFAULT_ISO_DISK_SIZE
-from novacron.orchestration.requests import CreateVm
+from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.vms.device_models import check_boot_disk
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.devices.registry import validate_devices

@@ -16,7 +16,7 @@ from novacron.cli.output.tables import cell, terminal_width
 from novacron.cli.output.wrapping import wrap_with_hanging_indent
 from novacron.cli.stored import parse_duration
 from novacron.errors import DeniedError, NovaCronError
-from novacron.orchestration.doctor.findings import BY_SEVERITY, report
+from novacron.orchestration.checks.doctor.findings import BY_SEVERITY, report
 from novacron.system import exits
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from novacron.cli.times import format_relative, parse_timestamp
 from novacron.config.options import find_data_directory
 from novacron.data_directory import DataDirectory
 from novacron.errors import ConfigError, DeniedError, NovaCronError
-from novacron.orchestration.doctor.findings import (
+from novacron.orchestration.checks.doctor.findings import (
     LAUNCHER_UNIT,
     NODE_UNIT,
     Finding,

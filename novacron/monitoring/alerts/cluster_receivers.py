@@ -29,8 +29,8 @@ from novacron.monitoring.alerts.receivers import (
 from novacron.monitoring.alerts.records import RECEIVERS, ReceiverRecord, sealing_context
 from novacron.monitoring.alerts.state_file import ReceiverState
 from novacron.monitoring.delivery import DeliveryError, LiteralEndpoint
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.controller import Loop
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.controller import Loop
 from novacron.security.keys.references import register
 
 if TYPE_CHECKING:

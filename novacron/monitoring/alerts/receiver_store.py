@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from novacron.errors import ConflictError, InvalidError, MonitoringError, NotFoundError
 from novacron.monitoring.alerts.definition import ReceiverDefinition
 from novacron.monitoring.alerts.records import RECEIVERS, ReceiverRecord, sealing_context
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
 
 if TYPE_CHECKING:
     from novacron import responses

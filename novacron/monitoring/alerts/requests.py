@@ -3,7 +3,7 @@
 from pydantic import Field
 
 from novacron.monitoring.alerts.definition import ReceiverDefinition
-from novacron.orchestration.requests import Name, Request
+from novacron.orchestration.frame.requests import Name, Request
 
 
 class AddAlertReceiver(ReceiverDefinition, Request):

@@ -19,7 +19,7 @@ from novacron.monitoring.alerts.core import Alert, AlertEvaluator
 from novacron.monitoring.alerts.promql import Labels
 from novacron.monitoring.alerts.state_file import AlertState, AlertStateFile
 from novacron.monitoring.series import Series
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
 
 if TYPE_CHECKING:
     from novacron import responses

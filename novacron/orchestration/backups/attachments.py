@@ -10,9 +10,9 @@ import trio
 from novacron.durable import make_directory, write_atomically
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.sources import BackupSources
-from novacron.orchestration.controller import UNLIMITED, Controller
+from novacron.orchestration.frame.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
-from novacron.orchestration.live_copies.copies import RETRY
+from novacron.orchestration.vms.live_copies.copies import RETRY
 from novacron.units import VmId
 from novacron.vm.live import attached_backup
 from novacron.vm.spec import BackupChain, Vm

@@ -24,13 +24,13 @@ from novacron.orchestration.backups.restores import PlannedChanges, RestoreTask
 from novacron.orchestration.backups.schedule_index import collection_of
 from novacron.orchestration.backups.schedule_store import ScheduleStore
 from novacron.orchestration.backups.targets import backup_view
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.costs import (
     CostlyTask,
     cost_of_unread_disks,
 )
 from novacron.orchestration.networks.wiring import NetworkServices
-from novacron.orchestration.peers import Node
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.parsing.text import format_count
 from novacron.tasks.queue import Task, TaskContext

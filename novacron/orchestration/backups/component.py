@@ -8,10 +8,10 @@ import trio
 
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
-from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.storage.component import Storage
+from novacron.orchestration.storage.images.component import VmImages
 from novacron.security import Security
 from novacron.vm.storage.backup_chains import ATTACHMENTS_DIRECTORY, restored_chains
 

@@ -13,7 +13,7 @@ from novacron.orchestration.backups import core, findings
 from novacron.orchestration.backups.records import BackupStatus, Finding, Schedule, Target
 from novacron.orchestration.backups.schedules import OVERDUE_SECONDS, is_overdue
 from novacron.orchestration.backups.targets import backup_view
-from novacron.orchestration.identity.core import KnownVm
+from novacron.orchestration.nodes.vm_history.core import KnownVm
 from novacron.record import Record
 from novacron.vm.backups.index import Backup, Index, plausible
 

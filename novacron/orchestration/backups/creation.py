@@ -26,13 +26,13 @@ from novacron.orchestration.backups.records import (
 from novacron.orchestration.backups.requests import CreateBackup
 from novacron.orchestration.backups.schedule_index import ScheduleIndex
 from novacron.orchestration.backups.targets import backup_view
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, snapshot_name
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.orchestration.projects.records import PROJECTS
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.storage.capture import Capture
 from novacron.orchestration.storage.disk_views import DiskViews, ViewEndedError
 from novacron.orchestration.storage.temporary_snapshots import (

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 import trio
 
 from novacron.errors import DeniedError
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.projects.records import DELETE_BACKUPS, PROJECTS, Project
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.projects import DELETE_BACKUPS, PROJECTS, Project
 from novacron.vm.backups.index import Backup
 
 

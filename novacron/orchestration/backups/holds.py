@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import Final, Literal
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.parsing.project_names import project_of
 from novacron.vm.backups.index import Backup
 from novacron.vm.errors import VmConflictError, VmUnavailableError

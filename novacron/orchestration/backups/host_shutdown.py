@@ -15,7 +15,7 @@ import trio
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.backups.records import TARGETS
 from novacron.orchestration.backups.sources import kept_locations
-from novacron.orchestration.live_copies.saved_records import open_secret, saved_record
+from novacron.orchestration.vms.live_copies.saved_records import open_secret, saved_record
 from novacron.security.keys.keyring import Keyring
 from novacron.vm.backups.disk_server import DiskServer
 from novacron.vm.backups.location import Location

@@ -18,13 +18,13 @@ from novacron.orchestration.backups.records import (
     Target,
 )
 from novacron.orchestration.backups.schedule_index import ScheduleIndex
-from novacron.orchestration.catalog.records import VmRecord
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.identity.census import away_vms, take_census
-from novacron.orchestration.identity.core import Census
 from novacron.orchestration.nodes.neighbours import Neighbours
-from novacron.orchestration.projects.records import PROJECTS
+from novacron.orchestration.nodes.vm_catalog.records import VmRecord
+from novacron.orchestration.nodes.vm_history.census import away_vms, take_census
+from novacron.orchestration.nodes.vm_history.core import Census
 from novacron.parsing.project_names import project_of
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.references import as_name

@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterable, Sequence
 
 from novacron.orchestration.backups import core
-from novacron.orchestration.identity.core import FOREVER
+from novacron.orchestration.nodes.vm_history.core import FOREVER
 from novacron.parsing.project_names import project_of, short_name
 from novacron.record import Record
 from novacron.tasks.references import as_name, is_within

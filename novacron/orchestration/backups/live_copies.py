@@ -9,7 +9,7 @@ from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.sources import BackupSources
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
-from novacron.orchestration.live_copies.copies import LiveCopies
+from novacron.orchestration.vms.live_copies.copies import LiveCopies
 from novacron.units import VmId
 from novacron.vm.backups.disk_server import DiskServer
 from novacron.vm.errors import VmError

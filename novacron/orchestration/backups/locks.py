@@ -10,10 +10,10 @@ from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.process_copies import ClusterCopies
 from novacron.orchestration.backups.records import TARGETS
 from novacron.orchestration.backups.requests import UnlockBackupTarget
-from novacron.orchestration.controller import UNLIMITED, Controller
+from novacron.orchestration.frame.controller import UNLIMITED, Controller
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage, ask_each
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage, ask_each
-from novacron.orchestration.peers import Peers
 from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments

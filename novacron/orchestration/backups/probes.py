@@ -9,9 +9,9 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.targets import RESPONSE_SECONDS, responding
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import Node, UnknownRequestError
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.peers import Node, UnknownRequestError
 from novacron.record import Record
 from novacron.vm.backups.locks import Holder
 from novacron.vm.errors import VmError

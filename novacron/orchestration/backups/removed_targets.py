@@ -10,10 +10,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from novacron.orchestration.backups.records import TARGETS
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.controller import Controller
+from novacron.orchestration.frame.watches import watch_events, watch_signal
 from novacron.orchestration.host import Host
-from novacron.orchestration.watches import watch_events, watch_signal
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.traits import Holding, Resource, Traits

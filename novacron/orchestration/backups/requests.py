@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from novacron.orchestration.requests import (
+from novacron.orchestration.frame.requests import (
     FullName,
     ManagedBy,
     Name,

@@ -12,11 +12,11 @@ import trio
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.backups.restore_placement import is_too_large
 from novacron.orchestration.backups.restores import RestoreTask, run_subtask
+from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import Node, Peers
 from novacron.orchestration.host import Host
 from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.nodes.wiring import NodeServices
-from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
-from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.scheduler.candidates import host_of, host_of_neighbour
 from novacron.placement import hosts
 from novacron.record import Record

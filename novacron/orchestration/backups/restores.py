@@ -17,10 +17,10 @@ from novacron.orchestration.host.costs import (
     cost_of_unread_disks,
 )
 from novacron.orchestration.host.hooks import Hooks
-from novacron.orchestration.identity.core import ancestors_of
-from novacron.orchestration.identity.restore_notes import Restore, notes_on_restore
-from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.topology import NetworkTopology
+from novacron.orchestration.nodes.vm_history.core import ancestors_of
+from novacron.orchestration.nodes.vm_history.restore_notes import Restore, notes_on_restore
+from novacron.orchestration.storage.archive_imports import Adapt, VmImports
 from novacron.parsing.project_names import (
     SEPARATOR,
     in_project,

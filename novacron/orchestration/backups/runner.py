@@ -14,15 +14,15 @@ from typing import Final
 import trio
 
 from novacron.observe import Gauge
+from novacron.orchestration.availability.drains.records import Drain
 from novacron.orchestration.backups import core, deletion_rules, findings
 from novacron.orchestration.backups.creation import MAX_PARALLEL_BACKUPS, BackupTask
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import Schedule, may_cover
 from novacron.orchestration.backups.verification_log import VerificationLog
-from novacron.orchestration.controller import UNLIMITED, WHOLE, Controller
-from novacron.orchestration.drains.records import Drain
+from novacron.orchestration.frame.controller import UNLIMITED, WHOLE, Controller
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.identity.census import away_vms
+from novacron.orchestration.nodes.vm_history.census import away_vms
 from novacron.parsing.project_names import project_of
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import ENDED, TaskArguments

@@ -9,11 +9,11 @@ from novacron.cluster.state.errors import StateError
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import Schedule, may_cover
 from novacron.orchestration.backups.schedule_index import collection_of
-from novacron.orchestration.controller import WHOLE, Controller
+from novacron.orchestration.frame.controller import WHOLE, Controller
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.identity.census import take_census
-from novacron.orchestration.identity.core import Census
 from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.orchestration.nodes.vm_history.census import take_census
+from novacron.orchestration.nodes.vm_history.core import Census
 from novacron.vm.spec import Vm
 
 RESYNC_SECONDS: Final = 60.0

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from novacron.cluster.collections.collection import Collection
 from novacron.orchestration.backups.records import MEMBER_SCHEDULES, SCHEDULES, Schedule
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.projects.records import PROJECTS, Project, or_default
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.projects import PROJECTS, Project, or_default
 from novacron.parsing.project_names import SEPARATOR, project_of
 
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from novacron.orchestration.backups.records import STATUS, may_cover
 from novacron.orchestration.backups.schedule_index import ScheduleIndex
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.host.hooks import RestoredVm
 from novacron.parsing.project_names import project_of
 from novacron.units import VmId

@@ -16,14 +16,14 @@ from novacron.cluster.state.store import Delete, Put
 from novacron.errors import DeniedError
 from novacron.orchestration.backups.records import MEMBER_SCHEDULES, SCHEDULES, Schedule
 from novacron.orchestration.backups.schedule_index import belongs_to, collection_of
-from novacron.orchestration.projects.core import not_found_error
-from novacron.orchestration.projects.records import (
+from novacron.orchestration.frame.records.projects import (
     PROJECTS,
     RESERVATIONS,
     Project,
     Reservations,
     or_default,
 )
+from novacron.orchestration.projects.core import not_found_error
 from novacron.parsing.project_names import (
     DEFAULT_PROJECT,
     SEPARATOR,

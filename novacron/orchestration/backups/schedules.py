@@ -15,10 +15,10 @@ from novacron.orchestration.backups.records import Schedule, may_cover
 from novacron.orchestration.backups.requests import SetBackupSchedule
 from novacron.orchestration.backups.schedule_store import ScheduleStore
 from novacron.orchestration.backups.verification_log import VerificationLog
+from novacron.orchestration.frame.records.projects import DELETE_BACKUPS
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.identity.core import Census, Fate, KnownVm
 from novacron.orchestration.nodes.neighbours import Neighbours
-from novacron.orchestration.projects.records import DELETE_BACKUPS
+from novacron.orchestration.nodes.vm_history.core import Census, Fate, KnownVm
 from novacron.parsing.project_names import SEPARATOR, project_of, with_project
 from novacron.system.time_zones import find_time_zone, host_time_zone
 from novacron.tasks import conditions

@@ -7,9 +7,9 @@ from typing import Final
 
 from novacron.orchestration.backups.holds import HOLDS, Use
 from novacron.orchestration.backups.library import BackupLibrary
-from novacron.orchestration.controller import Controller
-from novacron.orchestration.live_copies.kept_secrets import KeptSecrets
-from novacron.orchestration.live_copies.locks import VmLocks
+from novacron.orchestration.frame.controller import Controller
+from novacron.orchestration.vms.live_copies.kept_secrets import KeptSecrets
+from novacron.orchestration.vms.live_copies.locks import VmLocks
 from novacron.units import VmId
 from novacron.vm.backups.disk_server import DiskServer
 from novacron.vm.backups.location import Location

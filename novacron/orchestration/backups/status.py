@@ -19,8 +19,8 @@ from novacron.orchestration.backups.requests import ReadBackupStatus
 from novacron.orchestration.backups.schedule_notes import active_schedules
 from novacron.orchestration.backups.targets import backup_view, responding
 from novacron.orchestration.backups.verification_log import VerificationLog
-from novacron.orchestration.identity.core import Census, KnownVm
 from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.orchestration.nodes.vm_history.core import Census, KnownVm
 from novacron.parsing.project_names import is_test_project, project_of
 from novacron.security.access.scope import EVERYTHING, ProjectScope
 from novacron.tasks.references import as_name, find

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.sealing.service import SEALING
 from novacron.orchestration.backups.records import TARGETS, Target
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.controller import Controller
 
 if TYPE_CHECKING:
     from novacron.cluster.state.sealing.service import ClusterSecrets

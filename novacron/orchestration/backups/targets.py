@@ -16,7 +16,7 @@ from novacron.orchestration.backups.records import MEMBER_SCHEDULES, SCHEDULES, 
 from novacron.orchestration.backups.requests import AddBackupTarget, ListBackups, OfBackup
 from novacron.orchestration.backups.schedule_index import ScheduleIndex
 from novacron.orchestration.backups.target_secrets import seal_target
-from novacron.orchestration.projects.records import PROJECTS
+from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.pacing import stalls
 from novacron.parsing.project_names import project_of
 from novacron.tasks.queue import Task, TaskContext, Tasks

@@ -16,7 +16,7 @@ from novacron.orchestration.backups.requests import VerifyBackup
 from novacron.orchestration.backups.runner import LABELS, POLL_INTERVAL_SECONDS, RETRY_SECONDS
 from novacron.orchestration.backups.verification import VerifyTask
 from novacron.orchestration.backups.verification_log import VerificationLog
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
 from novacron.tasks.queue import Tasks
 from novacron.tasks.record import ENDED

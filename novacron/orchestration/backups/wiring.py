@@ -26,14 +26,14 @@ from novacron.orchestration.backups.targets import BackupTargets
 from novacron.orchestration.backups.verification import BackupVerification
 from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.backups.verification_runner import VerificationRunner
-from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.frame.controller import BackgroundWork
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
-from novacron.orchestration.images.wiring import ImageServices
 from novacron.orchestration.networks.wiring import NetworkServices
 from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.storage.images.wiring import ImageServices
 from novacron.orchestration.storage.wiring import StorageServices
 from novacron.vm.storage.backup_chains import ATTACHMENTS_DIRECTORY
 

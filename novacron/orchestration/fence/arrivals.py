@@ -16,9 +16,9 @@ import trio
 from novacron.cluster.fence.owners import UNOWNED
 from novacron.cluster.state.store import MAX_CHANGES, Revision
 from novacron.errors import NovaCronError
-from novacron.orchestration.containment import contained
 from novacron.orchestration.fence.contract import LocalVms
 from novacron.orchestration.fence.lost_vms import Choice, LostVms
+from novacron.orchestration.frame.containment import contained
 from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 

@@ -27,9 +27,6 @@ from novacron.cluster.fence.owners import ResourceOwners
 from novacron.cluster.state.store import Delete, Entry, Put, Revision, StateStore
 from novacron.errors import NovaCronError
 from novacron.observe import Counter
-from novacron.orchestration.catalog.records import TAKEOVERS, takeover_key
-from novacron.orchestration.containment import contained
-from novacron.orchestration.controller import Loop, loop_pass
 from novacron.orchestration.fence.arrivals import Arrivals
 from novacron.orchestration.fence.contract import LocalVms
 from novacron.orchestration.fence.core import LEAVE_TIMEOUT_SECONDS
@@ -39,6 +36,9 @@ from novacron.orchestration.fence.prolonging import LeaseProlonger
 from novacron.orchestration.fence.publisher import Publisher
 from novacron.orchestration.fence.reclaim import VmReclaimer
 from novacron.orchestration.fence.surrenders import Surrenders
+from novacron.orchestration.frame.containment import contained
+from novacron.orchestration.frame.controller import Loop, loop_pass
+from novacron.orchestration.nodes.vm_catalog.records import TAKEOVERS, takeover_key
 from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 

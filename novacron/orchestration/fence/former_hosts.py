@@ -9,9 +9,9 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.host import Host
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.peers import Peers
 from novacron.pacing.timeouts import hang_timeout
 from novacron.units import VmId
 from novacron.vm.storage.drivers import driver_for

@@ -7,7 +7,8 @@ from typing import Final
 from weakref import WeakKeyDictionary, WeakSet
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.controller import UNLIMITED, WHOLE, Controller
+from novacron.orchestration.frame.controller import UNLIMITED, WHOLE, Controller
+from novacron.orchestration.frame.watches import watch_events
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import guard_of, shared_directories
@@ -17,7 +18,6 @@ from novacron.orchestration.host.write_fences import (
     reset_wait_seconds,
     unfenced,
 )
-from novacron.orchestration.watches import watch_events
 from novacron.record import Record
 from novacron.units import VmId
 from novacron.vm.qemu.guards import Guard

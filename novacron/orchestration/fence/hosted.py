@@ -15,7 +15,6 @@ from novacron.cluster.fence.owners import Owner
 from novacron.errors import NovaCronError
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored
 from novacron.observe import Gauge
-from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.fence import awaited
 from novacron.orchestration.fence.cluster_fence import ClusterFence
 from novacron.orchestration.fence.late_writes import LateWrites
@@ -29,6 +28,7 @@ from novacron.orchestration.host.claim_rules import (
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import failover_blocker
 from novacron.orchestration.host.hooks import Takeover
+from novacron.orchestration.nodes.vm_catalog.service import VmCatalog
 from novacron.orchestration.vms.replica_status import Replicated
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.kinds import holding_of

@@ -15,12 +15,18 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.catalog.records import TAKEOVERS, VMS, Takeover, VmRecord, takeover_key
-from novacron.orchestration.catalog.service import VmCatalog
-from novacron.orchestration.controller import Controller, report_error
+from novacron.orchestration.frame.controller import Controller, report_error
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host import Host
 from novacron.orchestration.nodes.neighbours import Neighbour
-from novacron.orchestration.peers import Node
+from novacron.orchestration.nodes.vm_catalog.records import (
+    TAKEOVERS,
+    VMS,
+    Takeover,
+    VmRecord,
+    takeover_key,
+)
+from novacron.orchestration.nodes.vm_catalog.service import VmCatalog
 from novacron.pacing.retry import RetryPolicy
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError

@@ -18,12 +18,12 @@ from novacron.cluster.fence.owners import ResourceOwners
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.store import Put, Revision
 from novacron.errors import NovaCronError
-from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.fence.arrivals import Arrivals
 from novacron.orchestration.fence.contract import LocalVms
 from novacron.orchestration.fence.core import VmView, next_step
 from novacron.orchestration.fence.keys import SPEC_PREFIX
 from novacron.orchestration.fence.surrenders import Surrenders
+from novacron.orchestration.frame.controller import loop_pass
 from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 

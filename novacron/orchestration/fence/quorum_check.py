@@ -7,11 +7,11 @@ from typing import Final
 import trio
 
 from novacron.cluster.state.errors import StateError
-from novacron.orchestration.catalog.records import TAKEOVERS, takeover_key
 from novacron.orchestration.fence.cluster_fence import ClusterFence
 from novacron.orchestration.fence.keys import OWNER_PREFIX
 from novacron.orchestration.fence.ownership import VmOwnership
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.nodes.vm_catalog.records import TAKEOVERS, takeover_key
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
 

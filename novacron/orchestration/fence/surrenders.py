@@ -15,10 +15,10 @@ import trio
 from novacron.cluster.fence.heartbeat import Heartbeat
 from novacron.cluster.fence.owners import UNOWNED, ResourceOwners
 from novacron.cluster.state.store import Put, Revision
-from novacron.orchestration.containment import contained
 from novacron.orchestration.fence.arrivals import Arrivals
 from novacron.orchestration.fence.contract import LocalVms
 from novacron.orchestration.fence.keys import SPEC_PREFIX
+from novacron.orchestration.frame.containment import contained
 from novacron.units import VmId
 
 Result = TypeVar("Result")

@@ -11,8 +11,6 @@ from novacron.cluster.state.tolerance import why_no_failover
 from novacron.component import JsonObject, NodeState
 from novacron.environment.host_files import HostFiles
 from novacron.environment.probes.system import probe_virtualisation
-from novacron.orchestration.catalog.service import VmCatalog
-from novacron.orchestration.controller import BackgroundWork, Loop
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.fence.cluster_fence import (
     ENGINE_POLL_SECONDS,
@@ -26,6 +24,7 @@ from novacron.orchestration.fence.hosted import HostedVms
 from novacron.orchestration.fence.late_writes import LateWrites
 from novacron.orchestration.fence.ownership import VmOwnership
 from novacron.orchestration.fence.quorum_check import QuorumCheck
+from novacron.orchestration.frame.controller import BackgroundWork, Loop
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import keeps_failover
 from novacron.orchestration.host.context import NodeContext
@@ -33,6 +32,7 @@ from novacron.orchestration.host.failover_checks import fencing_gaps
 from novacron.orchestration.host.fence import Fence, guard_of
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.nodes.neighbours import Neighbour
+from novacron.orchestration.nodes.vm_catalog.service import VmCatalog
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.queue import Task
 from novacron.units import VmId

@@ -11,9 +11,9 @@ if TYPE_CHECKING:
     from novacron.component import NodeView
     from novacron.config.schema import OrchestrationSettings, VmSettings
     from novacron.data_directory import DataDirectory
-    from novacron.orchestration.cluster_records import ClusterRecords
+    from novacron.orchestration.frame.cluster_records import ClusterRecords
+    from novacron.orchestration.frame.peers import Node, Peers
     from novacron.orchestration.host.hooks import Hooks
-    from novacron.orchestration.peers import Node, Peers
 
 
 class NodeContext(Record):

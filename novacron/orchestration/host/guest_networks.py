@@ -16,8 +16,8 @@ from novacron.vm.errors import VmUnavailableError
 if TYPE_CHECKING:
     import trio
 
+    from novacron.orchestration.frame.requests import CreateVm
     from novacron.orchestration.host.hooks import Hooks, NetworkChecks
-    from novacron.orchestration.requests import CreateVm
     from novacron.vm.networks.messages import PortDescriptors
     from novacron.vm.qemu.guest import Guest
     from novacron.vm.spec import Nic, Publish, Vm

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from novacron import responses
     from novacron.cluster.fence.owners import Owner
-    from novacron.orchestration.requests import CreateVm
+    from novacron.orchestration.frame.requests import CreateVm
     from novacron.security import Principal
     from novacron.tasks.queue import Task, TaskContext
     from novacron.vm.networks.driver import PortOpener
@@ -288,7 +288,7 @@ class Takeover(Protocol):
 
 
 class Outages(Protocol):
-    """Documented in :class:`novacron.orchestration.outages.service.HostOutages`."""
+    """Documented in :class:`novacron.orchestration.availability.outages.service.HostOutages`."""
 
     def lost(self) -> Sequence[str]: ...
 
@@ -300,7 +300,7 @@ class Outages(Protocol):
 
 
 class MeasuredLoads(Protocol):
-    """Documented in :class:`novacron.orchestration.balancing.meter.LoadMeter`."""
+    """Documented in :class:`novacron.orchestration.scheduler.balancing.meter.LoadMeter`."""
 
     def report(self) -> tuple[tuple[Any, ...] | None, Mapping[VmId, Sequence[float]]]: ...
 
@@ -310,7 +310,7 @@ class MeasuredLoads(Protocol):
 
 
 class LiveRestores(Protocol):
-    """Documented in :class:`novacron.orchestration.live_copies.copies.LiveCopies`."""
+    """Documented in :class:`novacron.orchestration.vms.live_copies.copies.LiveCopies`."""
 
     async def prepare_start(self, id: VmId) -> Vm: ...
 
@@ -318,7 +318,7 @@ class LiveRestores(Protocol):
 
 
 class RestoredVm(Protocol):
-    """Documented in :class:`novacron.orchestration.identity.restore_notes.Restore`."""
+    """Documented in :class:`novacron.orchestration.nodes.vm_history.restore_notes.Restore`."""
 
     @property
     def original(self) -> Vm: ...
@@ -330,7 +330,7 @@ class RestoredVm(Protocol):
 
 
 class LiveImports(Protocol):
-    """Documented in :class:`novacron.orchestration.live_copies.imports.ImportCopies`."""
+    """Documented in :class:`novacron.orchestration.vms.live_copies.imports.ImportCopies`."""
 
     async def prepare_start(self, id: VmId) -> Vm: ...
 

@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from novacron.orchestration.containment import contained
+from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.host import run_state
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.run_table import RunTable

@@ -8,9 +8,9 @@ from collections.abc import Mapping
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest
-from novacron.orchestration.peers import Peers
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.storage.images.store import image_file

@@ -12,8 +12,8 @@ from functools import partial
 import trio
 from pydantic import Field
 
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.peers import Peers
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import Peers
 from novacron.vm.storage import probes
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools, PoolUnavailableError

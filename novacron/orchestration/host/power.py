@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.containment import contained
+from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.host import cold_starts, run_state
 from novacron.orchestration.host.admission import Purpose, VmAdmission
 from novacron.orchestration.host.claims import DiskClaims

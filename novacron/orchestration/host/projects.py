@@ -12,7 +12,7 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Image, Vm
 
 if TYPE_CHECKING:
-    from novacron.orchestration.requests import CreateVm
+    from novacron.orchestration.frame.requests import CreateVm
 
 
 class ProjectGuard:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron.files.stored import new_id
+from novacron.orchestration.frame.requests import CreateVm, NewNic
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.costs import (
@@ -18,9 +19,8 @@ from novacron.orchestration.host.costs import (
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.mixed_releases import note_on_generation_id
 from novacron.orchestration.imports.requests import ImportOptions, PlanImport, SendVm
-from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.addresses import parse_mac
-from novacron.orchestration.requests import CreateVm, NewNic
+from novacron.orchestration.storage.archive_imports import Adapt, VmImports
 from novacron.parsing.project_names import DEFAULT_PROJECT, in_project
 from novacron.parsing.text import format_count, format_size
 from novacron.tasks.queue import Task, TaskContext

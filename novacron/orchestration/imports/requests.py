@@ -4,7 +4,13 @@ from typing import Self
 
 from pydantic import Field, model_validator
 
-from novacron.orchestration.requests import DataBytes, FullName, Reference, Request, TargetProject
+from novacron.orchestration.frame.requests import (
+    DataBytes,
+    FullName,
+    Reference,
+    Request,
+    TargetProject,
+)
 from novacron.units import MIB
 from novacron.vm.settings import FULL_NAME_PATTERN, SETTINGS
 

@@ -11,11 +11,11 @@ from functools import partial
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import TIMEOUT_SECONDS, Peers
 from novacron.orchestration.host import Host
 from novacron.orchestration.migration.messages import MigrationRef
 from novacron.orchestration.migration.mirrors import exports_of
-from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
-from novacron.orchestration.peers import TIMEOUT_SECONDS, Peers
 from novacron.units import GIB, MIB
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmNotFoundError

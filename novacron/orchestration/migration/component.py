@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
-from novacron.orchestration.images.component import VmImages
-from novacron.orchestration.metrics.component import VmMetrics
 from novacron.orchestration.storage.component import Storage
+from novacron.orchestration.storage.images.component import VmImages
 from novacron.orchestration.vms.component import Vms
+from novacron.orchestration.vms.metrics.component import VmMetrics
 
 if TYPE_CHECKING:
     from novacron.orchestration.migration.wiring import MigrationServices

@@ -10,8 +10,8 @@ import trio
 
 from novacron.dwcp import guest_memory
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.host import Host
-from novacron.orchestration.images.local import Images
 from novacron.orchestration.migration import forecast
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.files import FileReceiver
@@ -42,7 +42,7 @@ from novacron.orchestration.migration.preflight import MigrationPreflight
 from novacron.orchestration.migration.receipts import MigrationReceipts
 from novacron.orchestration.migration.records import Arrive, ArriveFromSite, EndArrival
 from novacron.orchestration.migration.takeover import Takeover, shares_devices
-from novacron.orchestration.peers import Peers
+from novacron.orchestration.storage.images.local import Images
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.queue import Task, TaskContext

@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import Node, Peers
 from novacron.orchestration.migration.messages import FOUND, LEAVING, FoundRequest, LeavingRequest
-from novacron.orchestration.peers import Node, Peers
 from novacron.pacing import stalls
 from novacron.vm.errors import VmError, VmNotFoundError
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from novacron.dwcp.pba.allocation import BandwidthClaim
 from novacron.dwcp.pba.flows import MIGRATION_WEIGHT
 from novacron.dwcp.pba.forecasts import Band
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.migration.disk_copies import PastCopy, hosts_rate
 from novacron.orchestration.migration.files import files_to_send
 from novacron.orchestration.migration.forecast import (
@@ -26,7 +27,6 @@ from novacron.orchestration.migration.mirrors import survey_offered_disks
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.routes import ClusterRoute, Route
-from novacron.orchestration.peers import Node
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import ram_blocks

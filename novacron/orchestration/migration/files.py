@@ -11,13 +11,13 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
+from novacron.orchestration.frame.peers import Node, Peers, call_handler, name_of, unwrap_response
 from novacron.orchestration.host import Host
-from novacron.orchestration.images.local import Images
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.messages import OfferResponse
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.origins import Origin
-from novacron.orchestration.peers import Node, Peers, call_handler, name_of, unwrap_response
+from novacron.orchestration.storage.images.local import Images
 from novacron.parsing.project_names import project_of, short_name
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import check_done

@@ -8,7 +8,7 @@ import os
 import trio
 
 from novacron.dwcp.pba.forecasts import Band
-from novacron.orchestration.peers import Peers
+from novacron.orchestration.frame.peers import Peers
 from novacron.record import Record
 from novacron.system.guest_ram import GuestRam
 from novacron.units import GIB, KIB, MIB, TIB

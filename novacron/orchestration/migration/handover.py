@@ -8,11 +8,11 @@ from functools import partial
 import trio
 
 from novacron.errors import NetworkError, NovaCronError
-from novacron.orchestration.containment import contained
+from novacron.orchestration.frame.containment import contained
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.migration.destination_watch import DestinationWatch
 from novacron.orchestration.migration.messages import TAKE, TakeRequest
-from novacron.orchestration.peers import Peers
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live import migration, mirroring
 from novacron.vm.live.mirroring import Mirror

@@ -21,13 +21,13 @@ from pydantic import Field, FiniteFloat
 from novacron.durable import write_atomically
 from novacron.errors import NetworkError
 from novacron.files.stored import Stored
-from novacron.orchestration.containment import contained
+from novacron.orchestration.frame.containment import contained
+from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import Peers, PeerStartingError, UnknownRequestError
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.hooks import Hook, MeasuredLoads
-from novacron.orchestration.metrics.usage import Reading, UsageSampler
 from novacron.orchestration.migration.messages import MigrationRef
-from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
-from novacron.orchestration.peers import Peers, PeerStartingError, UnknownRequestError
+from novacron.orchestration.vms.metrics.usage import Reading, UsageSampler
 from novacron.orchestration.vms.replica_status import ReplicaState, ReplicationStatus
 from novacron.units import VmId
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnavailableError

@@ -9,9 +9,9 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.files.hung_mounts import run_or_abandon
-from novacron.orchestration.controller import Controller, report_error
+from novacron.orchestration.frame.controller import Controller, report_error
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.peers import Peers
 from novacron.vm.spec import Image
 from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.images import page_index

@@ -10,6 +10,7 @@ import trio
 from novacron.dwcp import guest_memory
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.errors import NativeError, NovaCronError
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.migration.messages import (
     LEAVING,
     PAGE_LANES,
@@ -17,7 +18,6 @@ from novacron.orchestration.migration.messages import (
     STATE_LANE,
     LeavingRequest,
 )
-from novacron.orchestration.peers import Peers
 from novacron.pacing import stalls
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor

@@ -15,6 +15,7 @@ from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.environment.host_files import HostFiles
 from novacron.environment.probes.hardware import probe_memory as ask_memory
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import Node, Peers, memory_window_bytes
 from novacron.orchestration.host import Host
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.messages import (
@@ -25,7 +26,6 @@ from novacron.orchestration.migration.messages import (
     FoundRequest,
     PrepareResponse,
 )
-from novacron.orchestration.peers import Node, Peers, memory_window_bytes
 from novacron.tasks.progress import PrecopyEstimator
 from novacron.tasks.queue import TaskContext
 from novacron.vm.live import migration

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.migration.offer import Offer
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.units import VmId
 
 # The services of a migration's memory streams; each is followed by a dot and the migration's id.

@@ -5,9 +5,9 @@ from __future__ import annotations
 import socket
 from collections.abc import Collection
 
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.migration.messages import OfferResponse
 from novacron.orchestration.migration.offer import Offer
-from novacron.orchestration.peers import Peers
 from novacron.vm.devices.registry import state_files, writable_disks
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live import mirroring

@@ -7,7 +7,7 @@ from typing import Self
 
 from pydantic import Field, model_validator
 
-from novacron.orchestration.peer_calls import PeerMessage
+from novacron.orchestration.frame.peer_calls import PeerMessage
 from novacron.vm.qemu.features import Feature, GuestCpu, check_cpu_compatible, check_features
 from novacron.vm.spec import Hardware, Image, Vm
 from novacron.vm.storage.transfer import SnapshotFile

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from novacron.files.stored import new_id
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.spec_versions import check_spec_supported
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, Verdict, snapshots_met
 from novacron.orchestration.host.inventory import images_of
@@ -16,8 +18,6 @@ from novacron.orchestration.migration.routes import (
     Route,
     check_arrival_recorded,
 )
-from novacron.orchestration.peers import Node
-from novacron.orchestration.spec_versions import check_spec_supported
 from novacron.vm.devices.registry import (
     check_state_can_be_saved,
     migration_blockers,

@@ -5,11 +5,11 @@ from __future__ import annotations
 import contextlib
 from contextlib import AbstractAsyncContextManager
 
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.host import Host
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.records import Arrive
-from novacron.orchestration.peers import Peers
 from novacron.units import VmId
 from novacron.vm.spec import Vm, next_generation
 

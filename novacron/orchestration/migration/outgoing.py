@@ -11,6 +11,7 @@ import trio
 
 from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.files.stored import new_id
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
@@ -41,7 +42,6 @@ from novacron.orchestration.migration.routes import (
 )
 from novacron.orchestration.migration.settlement import Settlement
 from novacron.orchestration.migration.shared_storage import SharedStorage
-from novacron.orchestration.peers import Node
 from novacron.orchestration.storage.wiring import StorageServices
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import encode_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Part, Purpose
 from novacron.orchestration.host.guest_capacity import describe_need
@@ -14,7 +15,6 @@ from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.messages import CheckResult, Refusal
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.shared_storage import pool_mismatch_error
-from novacron.orchestration.peers import encode_error
 from novacron.parsing.address import join_address
 from novacron.parsing.text import format_count, format_size
 from novacron.record import Record

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from novacron.dwcp.pba.flows import MigrationFlow
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.migration.records import Migrate, Promise
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.peers import Peers
 from novacron.vm.errors import VmConflictError
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 from pydantic import Field
 
-from novacron.orchestration.requests import OfVm
+from novacron.orchestration.frame.requests import OfVm
 
 
 class MigrateVm(OfVm):

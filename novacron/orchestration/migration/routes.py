@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import Node, Peers
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.hooks import Hook
 from novacron.orchestration.migration.bitmaps import BitmapTransfer
@@ -19,7 +20,6 @@ from novacron.orchestration.migration.messages import (
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.records import SiteTarget
 from novacron.orchestration.migration.shared_storage import SharedStorage
-from novacron.orchestration.peers import Node, Peers
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live.mirroring import Mirror

@@ -15,7 +15,6 @@ import trio
 
 from novacron.database.host_records import Remove
 from novacron.errors import NovaCronError
-from novacron.orchestration.catalog.pool_records import read_pool_records
 from novacron.orchestration.host import Host
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.history import VmHistoryTransfer
@@ -23,6 +22,7 @@ from novacron.orchestration.migration.records import Settle, Stay
 from novacron.orchestration.migration.routes import (
     Routes,
 )
+from novacron.orchestration.nodes.vm_catalog.pool_records import read_pool_records
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.queue import TaskContext

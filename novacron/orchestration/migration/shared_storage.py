@@ -9,6 +9,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.files.stored import new_id
+from novacron.orchestration.frame.peers import Node, Peers, PeerStartingError, UnknownRequestError
 from novacron.orchestration.host.pool_sharing import PoolSharing
 from novacron.orchestration.migration.files import send_file_content
 from novacron.orchestration.migration.messages import (
@@ -19,7 +20,6 @@ from novacron.orchestration.migration.messages import (
     MigrationRef,
 )
 from novacron.orchestration.migration.offer import Offer
-from novacron.orchestration.peers import Node, Peers, PeerStartingError, UnknownRequestError
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm

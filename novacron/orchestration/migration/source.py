@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
@@ -27,7 +28,6 @@ from novacron.orchestration.migration.routes import (
 )
 from novacron.orchestration.migration.settlement import Settlement
 from novacron.orchestration.migration.shared_storage import SharedStorage
-from novacron.orchestration.peers import Node
 from novacron.orchestration.storage.wiring import StorageServices
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.queue import Task

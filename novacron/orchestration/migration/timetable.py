@@ -6,11 +6,11 @@ from collections.abc import Iterable
 
 from novacron.dwcp.pba.forecasts import Band
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import Node, Peers
 from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.migration.forecast import estimate_duration, link_band
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
-from novacron.orchestration.peers import Node, Peers
 
 SLOW_LINK_FACTOR = 4
 """How many times slower a link must be to override the placement ranking."""

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from novacron.orchestration.containment import contained
-from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.frame.containment import contained
+from novacron.orchestration.frame.controller import BackgroundWork
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.images.wiring import ImageServices
-from novacron.orchestration.metrics.wiring import MetricServices
 from novacron.orchestration.migration.destination import MigrationDestination
 from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
+from novacron.orchestration.storage.images.wiring import ImageServices
 from novacron.orchestration.storage.wiring import StorageServices
+from novacron.orchestration.vms.metrics.wiring import MetricServices
 from novacron.orchestration.vms.wiring import VmServices
 
 

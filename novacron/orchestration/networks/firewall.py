@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from novacron.orchestration.frame.requests import OfVm
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.identity.core import Census
 from novacron.orchestration.networks.checkpoints import needs_checkpoints
 from novacron.orchestration.networks.effective_firewall import Directory
 from novacron.orchestration.networks.firewall_peers import name_peers
@@ -33,7 +33,7 @@ from novacron.orchestration.networks.port_settings import PortSettings
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.vm_filters import VmFilters
-from novacron.orchestration.requests import OfVm
+from novacron.orchestration.nodes.vm_history.core import Census
 from novacron.parsing.project_names import full_name, project_of
 from novacron.tasks import conditions
 from novacron.vm.errors import VmInvalidError, VmNotFoundError

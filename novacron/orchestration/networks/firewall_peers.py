@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from novacron.orchestration.identity.core import Census, Fate
+from novacron.orchestration.nodes.vm_history.core import Census, Fate
 from novacron.parsing.project_names import project_of
 from novacron.units import VmId
 from novacron.vm.spec import Firewall, Vm

@@ -32,10 +32,10 @@ from novacron.cluster.state.store import (
     Revision,
     StateStore,
 )
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GATEWAYS, GatewayRecord
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmError
 
 if TYPE_CHECKING:

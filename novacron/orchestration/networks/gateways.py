@@ -19,7 +19,7 @@ from novacron.cluster.fence.heartbeat import POLL_INTERVAL_SECONDS, boot_time
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
-from novacron.orchestration.controller import loop_pass
+from novacron.orchestration.frame.controller import loop_pass
 from novacron.orchestration.networks import gateway_core
 from novacron.orchestration.networks.gateway_lease import (
     DEPUTIES_SUFFIX,

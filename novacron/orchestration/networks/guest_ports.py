@@ -13,9 +13,9 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import Node, Peers, call_handler, unwrap_response
 from novacron.orchestration.networks.host_fit import host_addresses
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.orchestration.peers import Node, Peers, call_handler, unwrap_response
 from novacron.parsing.project_names import project_of
 from novacron.units import MIB
 from novacron.vm.errors import (

@@ -16,13 +16,13 @@ import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NetworkError, NovaCronError
+from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import Node, Peers
 from novacron.orchestration.networks import gateway_core
 from novacron.orchestration.networks.gateway_lease import GatewayLease
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GATEWAYS, NETWORKS, GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
-from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 from novacron.vm.networks.kernel.conntrack import Connection
 

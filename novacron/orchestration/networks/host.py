@@ -11,8 +11,8 @@ import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.observe import Gauge
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.controller import loop_pass
+from novacron.orchestration.frame.controller import loop_pass
+from novacron.orchestration.frame.peers import Node, Peers
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks import underlay
 from novacron.orchestration.networks.host_description import describe_host
@@ -30,7 +30,7 @@ from novacron.orchestration.networks.survey import NodeSurvey, Surveyor
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.underlay import why_versions_clash
 from novacron.orchestration.networks.vm_filters import VmFilters
-from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.units import VmId
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.networks.description import overlay_mtu

@@ -12,8 +12,8 @@ from typing import Final, TypeVar
 import trio
 
 from novacron.observe import Gauge
-from novacron.orchestration.containment import contained
-from novacron.orchestration.controller import loop_pass
+from novacron.orchestration.frame.containment import contained
+from novacron.orchestration.frame.controller import loop_pass
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.host_conflicts import find_conflicts
 from novacron.orchestration.networks.records import GuestNetwork

@@ -12,11 +12,11 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import Node, Peers
 from novacron.orchestration.networks.ledger import WILDCARDS
 from novacron.orchestration.networks.local_nics import LocalNics
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.peers import Node, Peers
 
 HostPort = tuple[str, int]
 """The protocol and the number."""

@@ -17,8 +17,7 @@ import trio
 
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.errors import StateError
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.addresses import why_misfit
 from novacron.orchestration.networks.ledger import (
@@ -29,6 +28,7 @@ from novacron.orchestration.networks.ledger import (
 )
 from novacron.orchestration.networks.records import NETWORKS, NICS, NicRecord
 from novacron.orchestration.networks.topology import NetworkTopology
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.queue import Tasks
 from novacron.units import VmId

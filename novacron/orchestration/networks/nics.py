@@ -12,6 +12,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.files.stored import OMITTED_IF_EMPTY
+from novacron.orchestration.frame.requests import NewNic
 from novacron.orchestration.host import Host, device_limits
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.claim_rules import Use
@@ -20,7 +21,6 @@ from novacron.orchestration.networks.ledger import has_default_route
 from novacron.orchestration.networks.port_settings import PortSettings
 from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.orchestration.requests import NewNic
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.views import nic_view
 from novacron.parsing.project_names import full_name, project_of

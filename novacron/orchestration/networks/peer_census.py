@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.identity.census import take_census
-from novacron.orchestration.identity.core import Census, ancestors_of
-from novacron.orchestration.peers import Node
+from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.nodes.vm_history.census import take_census
+from novacron.orchestration.nodes.vm_history.core import Census, ancestors_of
 from novacron.units import VmId
 from novacron.vm.spec import Vm
 

@@ -4,7 +4,14 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from novacron.orchestration.requests import FullName, ManagedBy, NewNic, OfVm, Request, TrunkText
+from novacron.orchestration.frame.requests import (
+    FullName,
+    ManagedBy,
+    NewNic,
+    OfVm,
+    Request,
+    TrunkText,
+)
 
 Address = Annotated[str, Field(max_length=64)]
 Policy = Literal["allow", "deny"]

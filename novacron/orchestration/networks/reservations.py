@@ -17,6 +17,7 @@ import trio
 
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Revision
+from novacron.orchestration.frame.requests import CreateVm, NewNic
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.addresses import (
     addresses_of,
@@ -43,7 +44,6 @@ from novacron.orchestration.networks.nic_publisher import NicPublisher
 from novacron.orchestration.networks.published_ports import checked_ports
 from novacron.orchestration.networks.records import NETWORKS, NICS, GuestNetwork, NicRecord
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.orchestration.requests import CreateVm, NewNic
 from novacron.orchestration.vms.blueprint import new_mac, with_published_ports
 from novacron.parsing.project_names import project_of
 from novacron.record import Record

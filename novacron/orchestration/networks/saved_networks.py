@@ -12,14 +12,14 @@ from typing import Final
 
 from novacron.cluster.state.errors import StateError
 from novacron.database.host_records import HostRecords, Put, Remove
-from novacron.orchestration.controller import WHOLE, Controller
+from novacron.orchestration.frame.controller import WHOLE, Controller
+from novacron.orchestration.frame.watches import whole
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.definition import check_new, new_id
 from novacron.orchestration.networks.network_store import change_network
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.orchestration.watches import whole
 from novacron.pacing.retry import RetryPolicy
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm

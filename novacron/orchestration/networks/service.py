@@ -11,6 +11,7 @@ import trio
 
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.errors import StateUnavailableError
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.projects import ProjectGuard
@@ -24,7 +25,6 @@ from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.networks.survey import NodeSurvey
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.vm_filters import VmFilters
-from novacron.orchestration.peers import Node
 from novacron.orchestration.vms.views import port_view
 from novacron.parsing.address import host_of
 from novacron.parsing.project_names import project_of

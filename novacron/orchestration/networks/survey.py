@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.errors import NetworkError, NovaCronError
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import Node, Peers, PeerStartingError, UnknownRequestError
 from novacron.orchestration.networks.host_description import describe_lan
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.underlay import find_overlap
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.peers import Node, Peers, PeerStartingError, UnknownRequestError
 from novacron.record import Record
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks.host_service import NetworkService

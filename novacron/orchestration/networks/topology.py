@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from novacron.orchestration.catalog.records import VMS, VmRecord
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.projects import PROJECTS, or_default
 from novacron.orchestration.networks.records import (
     CLAIMS,
     GATEWAYS,
@@ -18,7 +18,7 @@ from novacron.orchestration.networks.records import (
     NicRecord,
     NodeRecord,
 )
-from novacron.orchestration.projects.records import PROJECTS, or_default
+from novacron.orchestration.nodes.vm_catalog.records import VMS, VmRecord
 from novacron.parsing.project_names import project_of
 from novacron.units import VmId
 from novacron.vm.errors import VmNotFoundError

@@ -9,11 +9,11 @@ from typing import Final
 
 import trio
 
+from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
-from novacron.orchestration.peers import Peers
 from novacron.vm.errors import VmUnresponsiveError
 from novacron.vm.networks.description import VXLAN_PORT, WIREGUARD_DEVICE, WIREGUARD_PORT
 from novacron.vm.networks.messages import Obstacle

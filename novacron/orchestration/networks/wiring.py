@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from novacron.cluster.state.tolerance import why_no_failover
-from novacron.orchestration.controller import BackgroundWork, Loop
 from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.frame.controller import BackgroundWork, Loop
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence

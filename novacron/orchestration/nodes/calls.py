@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 from pydantic import BeforeValidator, Field
 
-from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.security import Role
 from novacron.units import VmId
 

@@ -12,10 +12,10 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.controller import Controller
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import Node, UnknownRequestError
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.peers import Node, UnknownRequestError
 
 log = logging.getLogger("novacron.failover")
 

@@ -28,6 +28,9 @@ from novacron.errors import (
     TransientError,
     UnansweredError,
 )
+from novacron.orchestration.frame.peer_calls import Empty, PeerCall, ask_each
+from novacron.orchestration.frame.peers import ERRORS_BY_CODE, Node, Peers, UnknownRequestError
+from novacron.orchestration.frame.requests import WatchTask
 from novacron.orchestration.host.vm_references import matching_vms
 from novacron.orchestration.nodes import vm_lookup
 from novacron.orchestration.nodes.calls import (
@@ -47,9 +50,6 @@ from novacron.orchestration.nodes.missing import (
     missing_from_timeout,
 )
 from novacron.orchestration.nodes.neighbours import QUERY_TIMEOUT_SECONDS, Neighbours
-from novacron.orchestration.peer_calls import Empty, PeerCall, ask_each
-from novacron.orchestration.peers import ERRORS_BY_CODE, Node, Peers, UnknownRequestError
-from novacron.orchestration.requests import WatchTask
 from novacron.pacing.timeouts import hang_timeout
 from novacron.security import Principal
 from novacron.security.access.resources import is_member

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, Literal
 
 from novacron.errors import NovaCronError, TransientError, UnavailableError
-from novacron.orchestration.peers import Node, PeerStartingError, UnknownRequestError
+from novacron.orchestration.frame.peers import Node, PeerStartingError, UnknownRequestError
 from novacron.record import Record
 from novacron.vm.errors import VmUnresponsiveError
 

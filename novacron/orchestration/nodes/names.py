@@ -17,17 +17,17 @@ from typing import TYPE_CHECKING, Final, Literal
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.controller import Controller
+from novacron.orchestration.frame.peers import Node, Peers
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.nodes import vm_lookup
 from novacron.orchestration.nodes.name_records import VM_NAMES, Holder, VmName
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.nodes.vm_absence import VmAbsence
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.nodes.vm_lookup import ambiguous_name
-from novacron.orchestration.peers import Node, Peers
 from novacron.parsing.project_names import short_name
 from novacron.record import Record
 from novacron.tasks.references import as_name

@@ -17,12 +17,12 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
-from novacron.orchestration.controller import loop_pass
+from novacron.orchestration.frame.controller import loop_pass
+from novacron.orchestration.frame.peer_calls import Empty
+from novacron.orchestration.frame.peers import Node, Peers, PeerStartingError, UnknownRequestError
 from novacron.orchestration.nodes.calls import HOST_READ, ROOM, Hearsay, HostQuery, HostReport, Room
 from novacron.orchestration.nodes.status import HostStatus, read_host
 from novacron.orchestration.nodes.vm_list import VmList
-from novacron.orchestration.peer_calls import Empty
-from novacron.orchestration.peers import Node, Peers, PeerStartingError, UnknownRequestError
 from novacron.record import Record
 from novacron.tasks.references import MIN_ID_PREFIX_LENGTH
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError

@@ -12,6 +12,7 @@ from novacron import __version__
 from novacron.environment.host_files import HostFiles
 from novacron.environment.probes.network import fastest_bps, probe_interfaces
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import Node, Peers
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.hooks import Hook, MeasuredLoads
 from novacron.orchestration.host.vm_references import matching_vms
@@ -26,7 +27,6 @@ from novacron.orchestration.nodes.status import (
     parse_cpuinfo,
 )
 from novacron.orchestration.nodes.vm_list import VmList
-from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.vms.service import VmService
 from novacron.units import VmId
 from novacron.vm.devices.registry import installed_packages

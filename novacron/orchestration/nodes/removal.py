@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from novacron.network import Network
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.nodes.neighbours import Neighbours
-from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from novacron.cluster.state.errors import StateCompactedError, StateError
 from novacron.cluster.state.gossip.store import PREFIX, owner_of_gossip_key, prefix_of
 from novacron.cluster.state.store import Change, Delete, Entry, Put, StateStore
 from novacron.component import JsonObject
-from novacron.orchestration.controller import loop_pass
+from novacron.orchestration.frame.controller import loop_pass
 from novacron.orchestration.nodes.calls import HostQuery, HostReport
 from novacron.orchestration.nodes.neighbours import POLL_INTERVAL_SECONDS, Neighbours
 from novacron.orchestration.nodes.own import VMS_PER_TURN

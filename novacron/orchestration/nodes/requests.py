@@ -2,7 +2,7 @@
 
 from pydantic import Field
 
-from novacron.orchestration.requests import FullName, Request
+from novacron.orchestration.frame.requests import FullName, Request
 
 
 class ListAll(Request):

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.cluster.state.errors import StateError
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.project_names import short_name
 from novacron.tasks.references import ID_LENGTH, as_name, is_name, is_within, may_be_id
@@ -24,7 +24,7 @@ from novacron.vm.errors import VmUnresponsiveError
 
 if TYPE_CHECKING:
     from novacron.cluster.collections.collection import Collection
-    from novacron.orchestration.cluster_records import ClusterRecords
+    from novacron.orchestration.frame.cluster_records import ClusterRecords
     from novacron.orchestration.nodes.name_records import VmName
     from novacron.orchestration.nodes.neighbours import Neighbour
 

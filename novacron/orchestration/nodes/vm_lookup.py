@@ -11,9 +11,9 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.nodes.calls import Room
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
-from novacron.orchestration.peers import Node
 from novacron.parsing.project_names import project_of, short_name
 from novacron.record import Record
 from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, as_name, is_name, is_within

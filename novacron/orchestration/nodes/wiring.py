@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 
-from novacron.orchestration.controller import BackgroundWork, Loop
 from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.frame.controller import BackgroundWork, Loop
+from novacron.orchestration.frame.spec_versions import serve_spec_version
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.hooks import PeerRelease
@@ -17,7 +18,6 @@ from novacron.orchestration.nodes.own import OwnHost
 from novacron.orchestration.nodes.renames import follow_renames
 from novacron.orchestration.nodes.reports import HostGossip
 from novacron.orchestration.nodes.scrubs import Scrubs
-from novacron.orchestration.spec_versions import serve_spec_version
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.vm.versions import SPEC_VERSION
 

@@ -12,17 +12,9 @@ import trio
 from novacron.cluster.state.errors import StateError, StateUnavailableError, VoterRequiredError
 from novacron.cluster.state.store import Expect, Put
 from novacron.errors import Missing, NovaCronError
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.identity.census import away_vms
-from novacron.orchestration.identity.primaries import PRIMARIES
-from novacron.orchestration.networks.records import NETWORKS
-from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
-from novacron.orchestration.projects.contents import ProjectContents
-from novacron.orchestration.projects.core import NOTHING, Use, not_found_error
-from novacron.orchestration.projects.ledger import BRIEF_SECONDS
-from novacron.orchestration.projects.namesakes import disowned, without_shares
-from novacron.orchestration.projects.records import (
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.primaries import PRIMARIES
+from novacron.orchestration.frame.records.projects import (
     DELETIONS,
     PROJECTS,
     RESERVATIONS,
@@ -33,6 +25,14 @@ from novacron.orchestration.projects.records import (
     or_default,
     project_id,
 )
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.networks.records import NETWORKS
+from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
+from novacron.orchestration.nodes.vm_history.census import away_vms
+from novacron.orchestration.projects.contents import ProjectContents
+from novacron.orchestration.projects.core import NOTHING, Use, not_found_error
+from novacron.orchestration.projects.ledger import BRIEF_SECONDS
+from novacron.orchestration.projects.namesakes import disowned, without_shares
 from novacron.orchestration.projects.requests import (
     NO_LIMIT,
     CreateProject,

@@ -36,6 +36,6 @@ class Projects(Feature["ProjectServices"]):
         """Works while the component is down, which must neither stop nor unleash ``default``."""
         if (collections := await self.context.cluster.load(LOAD_SECONDS)) is None:
             return False
-        from novacron.orchestration.projects.records import PROJECTS
+        from novacron.orchestration.frame.records.projects import PROJECTS
 
         return name in collections.view(PROJECTS)

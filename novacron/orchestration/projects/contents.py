@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import UnknownRequestError
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.records import NETWORKS
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.peers import UnknownRequestError
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.projects.ledger import Ledger
 from novacron.orchestration.vms.replica_index import ReplicaIndex
 from novacron.orchestration.vms.trash.store import TrashStore

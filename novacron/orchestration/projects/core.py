@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from novacron.orchestration.projects.records import HostAccess, Project, Quota
+from novacron.orchestration.frame.records.projects import HostAccess, Project, Quota
 from novacron.parsing.project_names import project_of
 from novacron.parsing.text import format_size
 from novacron.record import Record

@@ -21,11 +21,19 @@ import trio
 
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.errors import StateError, StateUnavailableError, StateUnknownError
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.controller import Controller
+from novacron.orchestration.frame.records.projects import (
+    PROJECTS,
+    RESERVATIONS,
+    TRASH_KEY,
+    Reservation,
+    Reservations,
+    or_default,
+)
+from novacron.orchestration.frame.watches import watch_events
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.images.records import IMAGES
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.projects.core import (
     NOTHING,
     Claim,
@@ -35,17 +43,9 @@ from novacron.orchestration.projects.core import (
     use_in_trash,
     use_of,
 )
-from novacron.orchestration.projects.records import (
-    PROJECTS,
-    RESERVATIONS,
-    TRASH_KEY,
-    Reservation,
-    Reservations,
-    or_default,
-)
 from novacron.orchestration.projects.usage import Usage
+from novacron.orchestration.storage.images.records import IMAGES
 from novacron.orchestration.vms.trash.store import TrashStore
-from novacron.orchestration.watches import watch_events
 from novacron.pacing.retry import RetryPolicy
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.units import VmId

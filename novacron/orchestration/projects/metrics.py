@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from novacron.observe import Gauge
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.controller import Controller
+from novacron.orchestration.frame.records.projects import PROJECTS, all_projects
+from novacron.orchestration.frame.watches import whole
 from novacron.orchestration.projects.core import NOTHING
-from novacron.orchestration.projects.records import PROJECTS, all_projects
 from novacron.orchestration.projects.usage import Usage
-from novacron.orchestration.watches import whole
 
 INTERVAL_SECONDS: Final = 10.0
 _LABELS: Final = ("project",)

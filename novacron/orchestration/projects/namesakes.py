@@ -7,8 +7,8 @@ from collections.abc import Container, Mapping
 from typing import Final
 
 from novacron.cluster.collections.collection import Collection, T
-from novacron.orchestration.identity.primaries import Primary
-from novacron.orchestration.projects.records import DELETIONS, PROJECTS, Deletion, Project
+from novacron.orchestration.frame.records.primaries import Primary
+from novacron.orchestration.frame.records.projects import DELETIONS, PROJECTS, Deletion, Project
 from novacron.parsing.project_names import project_of
 
 CLOCK_MARGIN_SECONDS: Final = 300.0

@@ -4,8 +4,8 @@ from typing import Annotated, Final
 
 from pydantic import AfterValidator, Field
 
-from novacron.orchestration.projects.records import Permission
-from novacron.orchestration.requests import FullName, Reference, Request
+from novacron.orchestration.frame.records.projects import Permission
+from novacron.orchestration.frame.requests import FullName, Reference, Request
 from novacron.parsing.project_names import PROJECT_PATTERN
 
 NO_LIMIT: Final = -1

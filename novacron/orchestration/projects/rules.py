@@ -10,7 +10,14 @@ from typing import Final
 import trio
 
 from novacron.cluster.state.errors import StateError
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.projects import (
+    PROJECTS,
+    RESERVATIONS,
+    Project,
+    or_default,
+)
+from novacron.orchestration.frame.requests import CreateVm, NewNic
 from novacron.orchestration.host.hooks import UploadKind, UploadProgress
 from novacron.orchestration.host.inventory import Inventory, images_of
 from novacron.orchestration.networks.records import NETWORKS
@@ -32,9 +39,7 @@ from novacron.orchestration.projects.core import (
     use_of,
 )
 from novacron.orchestration.projects.ledger import BRIEF_SECONDS, Ledger
-from novacron.orchestration.projects.records import PROJECTS, RESERVATIONS, Project, or_default
 from novacron.orchestration.projects.usage import Usage, image_key
-from novacron.orchestration.requests import CreateVm, NewNic
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.units import MIB
 from novacron.vm.errors import ProjectQuotaError, VmError

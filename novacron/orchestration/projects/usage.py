@@ -6,12 +6,12 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.projects import RESERVATIONS, Reservations
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.images.records import IMAGES
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.projects.core import NOTHING, Use, use_of, use_of_spec
-from novacron.orchestration.projects.records import RESERVATIONS, Reservations
+from novacron.orchestration.storage.images.records import IMAGES
 from novacron.parsing.project_names import project_of
 from novacron.record import Record
 from novacron.units import VmId

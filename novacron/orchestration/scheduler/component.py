@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, ClassVar
 from novacron.ml.component import Ml
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
-from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.storage.images.component import VmImages
 from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:

@@ -8,23 +8,23 @@ from typing import TYPE_CHECKING, Annotated, Final, cast
 
 from novacron.errors import NovaCronError, RemoteProtocolError
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.costs import (
     CostlyTask,
     task_started,
 )
-from novacron.orchestration.images.fetcher import ImageFetcher, Source, with_references
 from novacron.orchestration.nodes.status import HeldImage
 from novacron.orchestration.nodes.wiring import NodeServices
-from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import CreateVm
 from novacron.orchestration.scheduler.candidates import (
     decision_to_json,
 )
 from novacron.orchestration.scheduler.planner import CreatePlanner, FetchPlan
 from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
 from novacron.orchestration.scheduler.service import Ranking, Scheduler
+from novacron.orchestration.storage.images.fetcher import ImageFetcher, Source, with_references
 from novacron.orchestration.vms.provisioner import CreatePlan, VmProvisioner
 from novacron.security.access.resources import is_member
 from novacron.tasks.children import run_child

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.device_limits import created_by_member
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.mixed_releases import note_on_generation_id
-from novacron.orchestration.images.fetcher import ImageFetcher, Source, with_references
-from novacron.orchestration.requests import CreateVm
 from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
+from novacron.orchestration.storage.images.fetcher import ImageFetcher, Source, with_references
 from novacron.orchestration.vms.blueprint import build_vm, outline_vm
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.device_models import check_boot_disk, with_checked_boot_order

@@ -9,16 +9,16 @@ import contextlib
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, NewType
 
+from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.relations import check_same_project
-from novacron.orchestration.images.fetcher import ImageFetcher, with_references
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HeldImage
 from novacron.orchestration.nodes.wiring import NodeServices
-from novacron.orchestration.requests import CreateVm
 from novacron.orchestration.scheduler.baseline import common_model, common_type
+from novacron.orchestration.storage.images.fetcher import ImageFetcher, with_references
 from novacron.tasks.references import pinned
 from novacron.vm.errors import (
     VmInvalidError,

@@ -6,13 +6,12 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from novacron.orchestration.frame.requests import CreateVm, EditVm, OfVm
 from novacron.orchestration.host import Host as LocalHost
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.images.fetcher import ImageFetcher
 from novacron.orchestration.nodes.neighbours import Neighbour, sample
 from novacron.orchestration.nodes.wiring import NodeServices
-from novacron.orchestration.requests import CreateVm, EditVm, OfVm
 from novacron.orchestration.scheduler.candidates import (
     build_fleet,
     decision_to_json,
@@ -21,6 +20,7 @@ from novacron.orchestration.scheduler.candidates import (
     need_of,
 )
 from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
+from novacron.orchestration.storage.images.fetcher import ImageFetcher
 from novacron.orchestration.vms.lifetimes import LifetimePredictor, VmLifetime
 from novacron.parsing.project_names import SEPARATOR, short_name
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk, pci_amounts

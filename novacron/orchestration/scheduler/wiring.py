@@ -7,12 +7,12 @@ from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.images.wiring import ImageServices
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.scheduler.creation import VmCreation
 from novacron.orchestration.scheduler.planner import CreatePlanner
 from novacron.orchestration.scheduler.resolver import RequestResolver
 from novacron.orchestration.scheduler.service import Scheduler
+from novacron.orchestration.storage.images.wiring import ImageServices
 from novacron.orchestration.vms.lifetimes import LifetimePredictor
 from novacron.orchestration.vms.wiring import VmServices
 

@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 
 import trio
 
-from novacron.orchestration.containment import contained
+from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.claims import VIEW_MARKER, View

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.orchestration.controller import WHOLE, Controller
+from novacron.orchestration.frame.controller import WHOLE, Controller
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.write_fences import (
@@ -16,7 +17,6 @@ from novacron.orchestration.host.write_fences import (
     HostReport,
     MountReport,
 )
-from novacron.orchestration.peers import Node
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.pool import Pool, PoolUnavailableError

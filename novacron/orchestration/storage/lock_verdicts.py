@@ -7,8 +7,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Literal
 
-from novacron.orchestration.peer_calls import PeerMessage
-from novacron.orchestration.peers import Node
+from novacron.orchestration.frame.peer_calls import PeerMessage
+from novacron.orchestration.frame.peers import Node
 
 if TYPE_CHECKING:
     from novacron import responses

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.database.host_records import Put
+from novacron.orchestration.frame.peer_calls import ask_each
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest
-from novacron.orchestration.peer_calls import ask_each
 from novacron.orchestration.storage.pool_losses import (
     Loss,
     find_losses,

@@ -15,8 +15,8 @@ import trio
 from pydantic import Field
 
 from novacron.errors import NetworkError, NovaCronError
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage, ask_each
-from novacron.orchestration.peers import Node, Peers, RequestHandler, UnknownRequestError
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage, ask_each
+from novacron.orchestration.frame.peers import Node, Peers, RequestHandler, UnknownRequestError
 from novacron.orchestration.storage.lock_verdicts import (
     Outcome,
     Round,

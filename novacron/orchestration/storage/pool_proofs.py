@@ -18,9 +18,9 @@ import trio
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
 from novacron.files.stored import Stored
-from novacron.orchestration.controller import loop_pass
+from novacron.orchestration.frame.controller import loop_pass
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest, PoolSharing
-from novacron.orchestration.peers import Peers
 from novacron.pacing.retry import seconds_to_tick
 from novacron.tasks.stored_records import load_records
 from novacron.vm.storage.pool import Pool

@@ -20,13 +20,13 @@ from pydantic import Field
 from novacron.cluster.collections.collection import Collection, SharedRecord
 from novacron.database.host_records import Put, Remove
 from novacron.errors import NovaCronError
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.controller import Controller
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage, ask_each
+from novacron.orchestration.frame.peers import Node, UnknownRequestError
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest
 from novacron.orchestration.host.wiring import SAVED_POOL_KIND, SavedPool, load_saved_pools
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage, ask_each
-from novacron.orchestration.peers import Node, UnknownRequestError
 from novacron.orchestration.storage.fence_reports import FenceReports
 from novacron.orchestration.storage.pools import PoolService
 from novacron.orchestration.storage.requests import AddSharedPool

@@ -15,8 +15,8 @@ from typing import TypeVar
 
 import trio
 
-from novacron.orchestration.containment import contained
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.containment import contained
+from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, reader_of, yields_to_failover
 from novacron.orchestration.storage.capture import Capture, capture

@@ -11,8 +11,8 @@ import trio
 
 from novacron.database.host_records import Put
 from novacron.files.stored import new_id
-from novacron.orchestration.containment import contained
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.containment import contained
+from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.storage.disks import Disks
 from novacron.orchestration.storage.firmware_changes import FirmwareChanges

@@ -13,8 +13,8 @@ from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.relations import renamed
-from novacron.orchestration.identity.census import take_census
-from novacron.orchestration.identity.restore_notes import Restore, notes_on_restore
+from novacron.orchestration.nodes.vm_history.census import take_census
+from novacron.orchestration.nodes.vm_history.restore_notes import Restore, notes_on_restore
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import

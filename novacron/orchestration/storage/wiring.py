@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
-from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.frame.controller import BackgroundWork
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations

@@ -12,7 +12,7 @@ import trio
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.store import DatabaseFullError
 from novacron.files import disk_full
-from novacron.orchestration.controller import Controller, leave_loop
+from novacron.orchestration.frame.controller import Controller, leave_loop
 from novacron.orchestration.host import Host, unfinished_disks
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.vm_tag import check_task

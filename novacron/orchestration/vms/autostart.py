@@ -13,7 +13,7 @@ from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Put
 from novacron.errors import NovaCronError
 from novacron.files.stored import Stored
-from novacron.orchestration.containment import contained
+from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import VmPower

@@ -31,7 +31,7 @@ from novacron.vm.spec import Disk, Image, Nic, Publish, Vm
 from novacron.vm.storage.volumes import new_name
 
 if TYPE_CHECKING:
-    from novacron.orchestration.requests import CreateVm, EditVm
+    from novacron.orchestration.frame.requests import CreateVm, EditVm
 
 
 def build_vm(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from novacron.orchestration.hardware_requests import EVERY_DEVICE
+from novacron.orchestration.frame.hardware_requests import EVERY_DEVICE
 from novacron.vm.devices.boot_order import boot_name, checked_boot_order
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.devices.registry import writable_disks
@@ -13,7 +13,7 @@ from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Disk, Nic, Vm
 
 if TYPE_CHECKING:
-    from novacron.orchestration.hardware_requests import ChangedHardware
+    from novacron.orchestration.frame.hardware_requests import ChangedHardware
 
 
 def with_device_models(vm: Vm, request: ChangedHardware) -> Vm:

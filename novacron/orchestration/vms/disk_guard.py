@@ -20,7 +20,7 @@ import trio
 
 from novacron.files.disk_reserve import REMEDY, DiskReserve
 from novacron.observe import Gauge
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.host import Host
 from novacron.pacing import stalls
 from novacron.pacing.retry import seconds_to_tick

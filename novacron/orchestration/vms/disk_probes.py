@@ -12,7 +12,7 @@ from weakref import WeakSet
 
 import trio
 
-from novacron.orchestration.controller import UNLIMITED, WHOLE, Controller
+from novacron.orchestration.frame.controller import UNLIMITED, WHOLE, Controller
 from novacron.orchestration.host import Host
 from novacron.pacing import stalls
 from novacron.vm.devices.registry import writable_disks

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, cast
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.vms.blueprint import needs_restart

@@ -20,7 +20,7 @@ from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.orchestration.requests import Execute, ReadLog
+    from novacron.orchestration.frame.requests import Execute, ReadLog
 
 
 class GuestAccess:

@@ -18,7 +18,7 @@ from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords, Remove
 from novacron.errors import DatabaseError
-from novacron.orchestration.containment import contained
+from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.host.power import PRESS_INTERVAL_SECONDS
 from novacron.pacing import stalls
 from novacron.record import Record

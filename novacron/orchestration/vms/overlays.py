@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from novacron.orchestration.controller import Controller, report_error
+from novacron.orchestration.frame.controller import Controller, report_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, Verdict, snapshots_met
 from novacron.orchestration.host.fence import Fence

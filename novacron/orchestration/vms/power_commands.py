@@ -27,7 +27,7 @@ from novacron.vm.spec import Vm
 from novacron.vm.storage.backup_chains import check_not_halted
 
 if TYPE_CHECKING:
-    from novacron.orchestration.requests import OfVm, RestartVm, StopVm
+    from novacron.orchestration.frame.requests import OfVm, RestartVm, StopVm
 
 START_DEADLINE_SECONDS = MAX_START_SECONDS + 120.0
 """For a start task, including its time in the queue; scaled up for a large guest."""

@@ -9,7 +9,7 @@ from pydantic import FiniteFloat
 
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.files.stored import Stored
-from novacron.orchestration.peer_calls import PeerMessage
+from novacron.orchestration.frame.peer_calls import PeerMessage
 from novacron.tasks.stored_records import load_records
 from novacron.vm.spec import Vm
 

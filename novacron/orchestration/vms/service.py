@@ -49,7 +49,7 @@ from novacron.vm.storage.pool_threads import TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.orchestration.requests import DeleteVm, EditVm, OfVm
+    from novacron.orchestration.frame.requests import DeleteVm, EditVm, OfVm
 
 
 class _ConcurrentEditError(Exception):

@@ -16,11 +16,11 @@ from weakref import WeakKeyDictionary
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.controller import UNLIMITED, Controller
+from novacron.orchestration.frame.controller import UNLIMITED, Controller
+from novacron.orchestration.frame.watches import watch_events
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.hooks import Hooks
-from novacron.orchestration.watches import watch_events
 from novacron.pacing import stalls
 from novacron.pacing.retry import backoff_delay
 from novacron.tasks.kinds import holding_of

@@ -11,9 +11,9 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.files.disk_reserve import DiskReserve
-from novacron.orchestration.containment import contained
-from novacron.orchestration.controller import BackgroundWork, Loop, loop_pass, report_error
 from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.frame.containment import contained
+from novacron.orchestration.frame.controller import BackgroundWork, Loop, loop_pass, report_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence

@@ -22,7 +22,7 @@ from novacron.api.grpc.exchange import Code, GrpcExchange
 from novacron.api.grpc.methods import SERVICE
 from novacron.api.websocket import streams
 from novacron.http import HttpLimits
-from novacron.orchestration.requests import CreateVm, EditVm
+from novacron.orchestration.frame.requests import CreateVm, EditVm
 from novacron.security import Role
 from tests.api.calling import Performed, base_url, records, serving, until
 from tests.api.grpc.client import DIRECT, PROTO, Client, connected, failure, grpc, waited

@@ -9,8 +9,8 @@ import pytest
 from novacron.api.logins import members
 from novacron.api.logins.records import USERS, User
 from novacron.cluster.state.errors import StateUnavailableError
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.projects.records import PROJECTS
+from novacron.orchestration.frame.records.projects import PROJECTS
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from tests.api.logins.people import PASSWORD, Visitor, admin_of, services_of
 from tests.api.nodes import Node, Pair
 from tests.api.vm_layer import create_vm

@@ -14,17 +14,17 @@ import trio
 
 from novacron.api.operations import absence
 from novacron.errors import VmNotFoundError, missing_of
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.catalog.service import VmCatalog
-from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.images import survey
-from novacron.orchestration.images.records import IMAGES
+from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.networks.firewall import Firewalls
 from novacron.orchestration.nodes import neighbours, vm_absence
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.nodes.vm_catalog.service import VmCatalog
 from novacron.orchestration.nodes.vm_list import VmList
 from novacron.orchestration.sites.pairing.errors import error_of, failure_of
+from novacron.orchestration.storage.images import survey
+from novacron.orchestration.storage.images.records import IMAGES
 from tests.api.logins.people import cheap_hashes as cheap_hashes
 from tests.api.nodes import Node, Pair, running
 from tests.api.operations.test_every_operation import upload

@@ -22,7 +22,7 @@ from novacron.monitoring import Monitoring
 from novacron.monitoring.alerts import receiver_store, receivers, rules
 from novacron.monitoring.alerts.records import RECEIVERS
 from novacron.network import Network
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.security import Role
 from tests.api.calling import calling, on_record
 from tests.api.nodes import Node, running

@@ -13,9 +13,9 @@ from novacron.api.operations import condition, response_models
 from novacron.cluster.state.component import StateComponent
 from novacron.errors import VmConflictError
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.frame.peers import Node as Peer
 from novacron.orchestration.nodes.missing import MissingNode
 from novacron.orchestration.nodes.status import HostStatus, PoolSpace
-from novacron.orchestration.peers import Node as Peer
 from novacron.tasks.record import TaskArguments
 from novacron.vm.storage import pools
 from novacron.vm.storage.pool import Space

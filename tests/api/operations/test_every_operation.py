@@ -78,7 +78,7 @@ ELSEWHERE = {
     "replica.read": "projects/test_walk.py, because it takes a replica",
     "node.join": "test_joining.py, because it takes a join token and TLS",
     "certificate.revoke": "test_joining.py, because it takes a node that has joined",
-    "cluster.test": "orchestration/selftest, because it boots guests",
+    "cluster.test": "orchestration/checks/selftest, because it boots guests",
     "cluster.recover": "test_cluster_state.py, because it takes a lost quorum",
     **{
         name: "logins/test_provider.py, because it takes an identity provider"

@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from novacron.orchestration.lvm.additions import Additions
-from novacron.orchestration.lvm.requests import AddLvmPool
+from novacron.orchestration.storage.lvm.additions import Additions
+from novacron.orchestration.storage.lvm.requests import AddLvmPool
 from novacron.units import GIB, MIB
 from tests.api.nodes import running
 from tests.api.operations.test_every_operation import Rest
 from tests.api.operations.test_every_operation import call as call
-from tests.orchestration.lvm.nodes import lun_with_hosts
+from tests.orchestration.storage.lvm.nodes import lun_with_hosts
 from tests.vm.storage.lvm.service.slips import zero_start
 
 

@@ -3,15 +3,15 @@
 import pytest
 
 from novacron.api.operations import node_vms
-from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.fence.keys import TAKEN_PREFIX
-from novacron.orchestration.metrics import faults
+from novacron.orchestration.frame.requests import DeleteVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import DeleteVm
+from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.vms.metrics import faults
 from novacron.vm.spec import Taken
 from tests.api.test_forwarded import lose_b
-from tests.orchestration.catalog.test_names import put
+from tests.orchestration.nodes.vm_catalog.test_names import put
 from tests.orchestration.qemu_host import create, do
 from tests.orchestration.sharing import cluster_of
 from tests.vm_names import id_of

@@ -6,7 +6,7 @@ import trio
 from trio.testing import MockClock
 
 from novacron.api.operations.response_models import EventList
-from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, StopVm
+from novacron.orchestration.frame.requests import CreateVm, DeleteVm, EditVm, StopVm
 from novacron.security import Role
 from tests.api import vm_layer
 from tests.api.calling import Performed, calling, records

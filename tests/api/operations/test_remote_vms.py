@@ -11,13 +11,13 @@ from novacron.api.operations import remote_vms
 from novacron.api.operations.remote_vms import EncodedVms, list_remote_vms
 from novacron.http import asgi
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.vm_list import VmList
-from novacron.orchestration.peers import Node
 from tests.api.projects.teams import add_project, token
-from tests.orchestration.catalog.test_names import put
-from tests.orchestration.identity.test_listings import without_leftovers
+from tests.orchestration.nodes.vm_catalog.test_names import put
+from tests.orchestration.nodes.vm_history.test_listings import without_leftovers
 
 IDS = st.sampled_from("123456")
 VMS = st.fixed_dictionaries(

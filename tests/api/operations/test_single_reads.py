@@ -10,8 +10,8 @@ from typing import Any, get_args, get_origin, is_typeddict
 from novacron import responses
 from novacron.orchestration.backups.records import TARGETS, Target
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.frame.records.projects import Project, project_id
 from novacron.orchestration.networks.firewall_rules import rule_id
-from novacron.orchestration.projects.records import Project, project_id
 from novacron.vm.backups.location import Location
 from novacron.vm.spec import FirewallRule
 from tests.api.grpc.client import connected, failure

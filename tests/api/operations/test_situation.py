@@ -9,12 +9,12 @@ import pytest
 import trio
 
 from novacron.api.operations import response_models
-from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from tests.api.nodes import Pair
 from tests.api.test_forwarded import lose_b
 from tests.integration.commands import Done, run_here
-from tests.orchestration.catalog.test_names import put
+from tests.orchestration.nodes.vm_catalog.test_names import put
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow

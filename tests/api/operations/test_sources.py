@@ -5,10 +5,10 @@ import pytest
 from tests.api.nodes import running
 from tests.api.operations.test_every_operation import ELSEWHERE, Rest
 from tests.api.operations.test_every_operation import call as call
-from tests.orchestration.sources.admins import SETTINGS, define
-from tests.orchestration.sources.conftest import old as old
-from tests.orchestration.sources.conftest import root as root
-from tests.orchestration.sources.conftest import shared_libvirt as shared_libvirt
+from tests.orchestration.imports.sources.admins import SETTINGS, define
+from tests.orchestration.imports.sources.conftest import old as old
+from tests.orchestration.imports.sources.conftest import root as root
+from tests.orchestration.imports.sources.conftest import shared_libvirt as shared_libvirt
 
 
 @pytest.mark.root("runs libvirtd and sshd in namespaces")

@@ -12,8 +12,8 @@ import httpx
 import trio
 
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.frame.records.pairings import PAIRINGS, Pairing
 from novacron.orchestration.networks.records import NETWORKS
-from novacron.orchestration.sites.pairing.records import PAIRINGS, Pairing
 from novacron.orchestration.sites.protection.records import PROTECTIONS, Protection
 from novacron.orchestration.sites.protection.selection import DEFAULT_POLICY
 from novacron.parsing.project_names import DEFAULT_PROJECT, full_name

@@ -10,7 +10,7 @@ import httpx
 import trio
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.projects.records import PROJECTS
+from novacron.orchestration.frame.records.projects import PROJECTS
 from tests.api.nodes import Node
 from tests.api.vm_layer import done
 from tests.waiting import until

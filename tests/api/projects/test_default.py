@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from novacron.files.stored import new_id
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.projects import PROJECTS, RESERVATIONS
 from novacron.orchestration.nodes import own
 from novacron.orchestration.nodes.component import Nodes
-from novacron.orchestration.projects.records import PROJECTS, RESERVATIONS
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.vms.component import Vms
 from novacron.vm.versions import PROJECTS_SPEC_VERSION
 from tests.api.nodes import Node, Pair

@@ -7,16 +7,16 @@ from functools import reduce
 
 import pytest
 
-from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.nodes import own as own_host
 from novacron.orchestration.nodes import vm_list
 from novacron.orchestration.nodes.calls import HOST_READ, HostQuery
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from tests.api.nodes import paired
 from tests.api.projects.teams import add_project, token
 from tests.api.vm_layer import parts
-from tests.orchestration.catalog.test_names import put
+from tests.orchestration.nodes.vm_catalog.test_names import put
 from tests.waiting import until
 
 OTHERS_PER_NODE = 60

@@ -17,10 +17,10 @@ from novacron.api import forwarded
 from novacron.api.operations.operation import access_of
 from novacron.api.operations.vms import VmOperations
 from novacron.monitoring.alerts.service import Alerting
+from novacron.orchestration.availability.replication.component import VmReplication
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.networks.records import NICS
 from novacron.orchestration.nodes.calls import CALL
-from novacron.orchestration.replication.component import VmReplication
 from novacron.security.access.policy import RULES
 from novacron.security.access.roles import Role
 from tests.api.calling import on_record

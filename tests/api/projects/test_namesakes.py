@@ -4,16 +4,16 @@ import json
 
 import pytest
 
-from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.projects.namesakes import history_start, without_ended_rights
-from novacron.orchestration.projects.records import (
+from novacron.orchestration.frame.records.projects import (
     DELETIONS,
     PROJECTS,
     RESERVATIONS,
     Deletion,
     Project,
 )
+from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.projects.namesakes import history_start, without_ended_rights
 from tests.api.projects.teams import add_project, call, token, upload
 from tests.api.vm_layer import create_vm
 from tests.api.websocket.test_streams import opened

@@ -7,9 +7,9 @@ import pytest
 from novacron.api.operations.operation import access_of
 from novacron.api.operations.vms import VmOperations
 from novacron.api.projects.views import VIEWS, without_other_projects
+from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.host.ports import check_ports
-from novacron.orchestration.images.local import ImageInUseError
-from novacron.orchestration.requests import CreateVm
+from novacron.orchestration.storage.images.local import ImageInUseError
 from novacron.security import Principal, Role
 from novacron.security.access import token_policy
 from novacron.security.access.scope import ProjectScope

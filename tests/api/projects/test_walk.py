@@ -27,9 +27,9 @@ from novacron.api.projects.fields import kinds_of
 from novacron.api.rest.call import PREFIX
 from novacron.monitoring import Monitoring
 from novacron.monitoring.alerts import rules
-from novacron.orchestration.metrics.history import FIGURES, figures_as_json
-from novacron.orchestration.metrics.usage import UsageSampler
-from novacron.orchestration.requests import OfVm
+from novacron.orchestration.frame.requests import OfVm
+from novacron.orchestration.vms.metrics.history import FIGURES, figures_as_json
+from novacron.orchestration.vms.metrics.usage import UsageSampler
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.tasks.record import ENDED
 from tests import sampling

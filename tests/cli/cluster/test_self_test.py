@@ -8,7 +8,7 @@ from typing import get_args
 import pytest
 
 from novacron.cli.cluster.self_test import PARTS
-from novacron.orchestration.selftest.requests import Part
+from novacron.orchestration.checks.selftest.requests import Part
 from tests.cli.vm.stand_in import ends
 
 PATH = "/api/v1/cluster/test"

@@ -13,7 +13,7 @@ import pytest
 import novacron
 from novacron.api.rest.router import Router
 from novacron.cluster.state.component import StateComponent
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from tests.api.nodes import paired
 from tests.cli.declarative.real_cluster import RealCluster, in_thread, real_cluster
 from tests.waiting import until

@@ -16,7 +16,7 @@ from novacron.cli.node.doctor import format_findings
 from novacron.cli.node.doctor_offline import check_systemd_unit, last_error
 from novacron.errors import BootError
 from novacron.node.failures import early_report, new_view, save_early_failure
-from novacron.orchestration.doctor.findings import failed, ok, report, warning
+from novacron.orchestration.checks.doctor.findings import failed, ok, report, warning
 from tests.prerequisites import tmpfs
 
 GOOD = ("qemu", ok("7.2.0"))

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.requests import CreateVm
+from novacron.orchestration.frame.requests import CreateVm
 from tests.api.samples import firewall_view, network_view
 from tests.cli.conftest import Answers
 from tests.cli.vm.stand_in import VM, ends, port, vm_view

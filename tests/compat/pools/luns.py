@@ -18,7 +18,7 @@ from novacron.units import GIB
 from tests.compat.enclosure import ROOT, run_enclosed
 from tests.compat.stored_data import expectations, unpack
 from tests.compat.stored_nodes import StoredNode
-from tests.orchestration.lvm.nodes import SETUP
+from tests.orchestration.storage.lvm.nodes import SETUP
 from tests.vm.storage.lvm.service.hosts import San, open_san
 from tests.vm.storage.lvm.service.scsi_array import target_of
 

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from novacron.orchestration.metrics.archive import LONG_SPANS, ArchiveFiles
+from novacron.orchestration.vms.metrics.archive import LONG_SPANS, ArchiveFiles
 from novacron.units import MIB
 from tests.compat.sites.pair import (
     NAMES,

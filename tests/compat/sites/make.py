@@ -15,8 +15,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from novacron.orchestration.metrics.archive import ArchiveFiles
-from novacron.orchestration.metrics.history import HOST_SUBJECT, UsageSampleHistory
+from novacron.orchestration.vms.metrics.archive import ArchiveFiles
+from novacron.orchestration.vms.metrics.history import HOST_SUBJECT, UsageSampleHistory
 from novacron.units import GIB, MIB
 from tests.compat.enclosure import ROOT, run_enclosed
 from tests.compat.sites import provider

@@ -12,8 +12,8 @@ import pytest
 from bench.harness import ROOT
 from bench.lab.netns import run
 from novacron import responses
+from novacron.orchestration.frame.records.projects import HostAccess, Permission
 from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
-from novacron.orchestration.projects.records import HostAccess, Permission
 from novacron.orchestration.projects.requests import CreateProject, EditProject
 from tests.guides.comparison import align
 from tests.host import manual

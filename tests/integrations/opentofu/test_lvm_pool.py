@@ -9,8 +9,8 @@ import pytest
 from guest.build import build
 from novacron.cluster.state.backup_file import decode
 from tests.integrations.opentofu.cluster import Cluster
-from tests.orchestration.lvm.nodes import lun_with_hosts
-from tests.orchestration.selftest.leftovers import checks_of
+from tests.orchestration.checks.selftest.leftovers import checks_of
+from tests.orchestration.storage.lvm.nodes import lun_with_hosts
 from tests.sampling import soak_only
 from tests.waiting import wait_until
 

@@ -3,11 +3,11 @@
 import re
 
 from bench.harness import ROOT
-from novacron.orchestration.images.local import ImageInUseError
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.networks.firewall import _other_project_error
 from novacron.orchestration.nodes.missing import missing_from_timeout
-from novacron.orchestration.peers import Node
 from novacron.orchestration.projects.administration import _not_empty_error
+from novacron.orchestration.storage.images.local import ImageInUseError
 
 SOURCES = ROOT / "integrations/opentofu/internal"
 

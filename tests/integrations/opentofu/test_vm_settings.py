@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from novacron.orchestration.requests import CreateVm, NewNic
+from novacron.orchestration.frame.requests import CreateVm, NewNic
 from novacron.vm.settings import SETTINGS
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -12,8 +12,8 @@ import trio
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.doctor.launcher import probe
-from novacron.orchestration.doctor.pci import check_devices
+from novacron.orchestration.checks.doctor.launcher import probe
+from novacron.orchestration.checks.doctor.pci import check_devices
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.vm.errors import VmCapacityError, VmConflictError
 from novacron.vm.qemu.launcher import Launcher

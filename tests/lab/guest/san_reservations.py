@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from novacron.orchestration.lvm.fence_core import notice_of
-from novacron.orchestration.lvm.path_watch import PathWatch
+from novacron.orchestration.storage.lvm.fence_core import notice_of
+from novacron.orchestration.storage.lvm.path_watch import PathWatch
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.lvm.service.devices import Device
 from novacron.vm.storage.lvm.service.messages import LockedOutError

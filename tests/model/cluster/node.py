@@ -54,7 +54,7 @@ def _shorten_days(night: Path) -> None:
 
 def _shorten_recoveries() -> None:
     """A host that has had a fault gets no VMs from another that still has it, for three minutes."""
-    from novacron.orchestration.outages import core
+    from novacron.orchestration.availability.outages import core
 
     _replace(core, "RECOVERY_SECONDS", RECOVERY_SECONDS)
 

@@ -21,7 +21,7 @@ def empty_rounds() -> None:
     """After the first round, replication reports success and sends nothing."""
     import time
 
-    from novacron.orchestration.replication import service
+    from novacron.orchestration.availability.replication import service
 
     send_round, copied = service.send_round, set()
 
@@ -64,21 +64,21 @@ def unreported_paths() -> None:
 
 def vms_stay_cut_off() -> None:
     """A host keeps its VMs, whatever it has lost."""
-    from novacron.orchestration.outages import relocation
+    from novacron.orchestration.availability.outages import relocation
 
     _replace(relocation, "decide", lambda vm, outages, now: None)
 
 
 def restart_for_a_link() -> None:
     """A VM that has lost only its link is killed, though it could migrate."""
-    from novacron.orchestration.outages import core
+    from novacron.orchestration.availability.outages import core
 
     _replace(core, "MIGRATION_ATTEMPTS", 0)
 
 
 def no_recovery_time() -> None:
     """The first host that recovers from a common fault gets the others' VMs."""
-    from novacron.orchestration.outages import core
+    from novacron.orchestration.availability.outages import core
 
     _replace(core, "RECOVERY_SECONDS", 0.0)
 

@@ -8,13 +8,13 @@ from typing import Any, NamedTuple
 
 import trio
 
-from novacron.orchestration.requests import CreateVm, DeleteVm, OfVm
+from novacron.orchestration.frame.requests import CreateVm, DeleteVm, OfVm
 from novacron.orchestration.storage import requests
 from novacron.units import GIB, MIB
 from novacron.vm.storage.drivers import driver_for
 from tests.model.disk_bytes import BLOCK_BYTES, Content, content_of, write_command
-from tests.orchestration.lvm.nodes import POOL
 from tests.orchestration.qemu_host import bring, create, do, submit, until
+from tests.orchestration.storage.lvm.nodes import POOL
 from tests.vm_names import vm_named
 
 State = dict[str, Any]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
-from novacron.orchestration.requests import StopVm
+from novacron.orchestration.frame.requests import StopVm
 from novacron.orchestration.storage.requests import OfTrashEntry, RestoreTrashEntry
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.storage.images.store import image_file
@@ -14,8 +14,8 @@ from novacron.vm.storage.lvm.service.messages import EXTENT_BYTES
 from novacron.vm.storage.lvm.sizes import lv_bytes
 from tests.model.disk_bytes import Reader, content_of
 from tests.model.kills.changes import VARIABLES, State, driver_of, idle
-from tests.orchestration.lvm.nodes import POOL
 from tests.orchestration.qemu_host import do, until
+from tests.orchestration.storage.lvm.nodes import POOL
 from tests.vm.storage.lvm.lun_reader import LunReader
 from tests.vm.storage.lvm.service.hosts import San
 

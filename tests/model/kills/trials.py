@@ -23,8 +23,8 @@ from tests.model.kills import changes, moments
 from tests.model.kills.changes import Change, State
 from tests.model.kills.moments import Moment, NodeMoments
 from tests.model.kills.recovery import recover
-from tests.orchestration.lvm.nodes import add_pool, reserve_all_free_space
 from tests.orchestration.qemu_host import Host, ended
+from tests.orchestration.storage.lvm.nodes import add_pool, reserve_all_free_space
 from tests.vm.storage.lvm.lun_reader import LunReader
 from tests.vm.storage.lvm.service.hosts import San
 from tests.waiting import DEADLINE, wait_until

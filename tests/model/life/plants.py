@@ -38,7 +38,7 @@ def inherited_tasks() -> None:
 def own_ancestor() -> None:
     """A VM that has changed sites counts as its own ancestor, and so disowns its backups."""
     from novacron.orchestration.backups import lineage
-    from novacron.orchestration.identity import census, core
+    from novacron.orchestration.nodes.vm_history import census, core
 
     is_own = lineage.is_own
 
@@ -129,7 +129,7 @@ def counted_twice() -> None:
 
 def repeated_takeover_alert() -> None:
     """A migration carries the alert of an earlier fail-over to its destination."""
-    from novacron.orchestration.metrics import faults
+    from novacron.orchestration.vms.metrics import faults
 
     update = faults.FaultMetrics._update_vm_gauges
 

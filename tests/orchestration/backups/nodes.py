@@ -1,8 +1,8 @@
 """Backups of the VM db in the target vault."""
 
 from novacron.orchestration.backups.requests import CreateBackup, ListBackups, RestoreBackup
+from novacron.orchestration.frame.requests import DeleteVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import DeleteVm
 from novacron.vm.devices.registry import writable_disks
 from tests.orchestration.qemu_host import disk_path, do, until
 from tests.orchestration.replicas import content

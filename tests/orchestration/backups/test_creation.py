@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from bench.harness import ROOT
+from novacron.orchestration.availability.replication import blocks
 from novacron.orchestration.backups.requests import CreateBackup, OfBackup
-from novacron.orchestration.replication import blocks
-from novacron.orchestration.requests import OfVm, StopVm
+from novacron.orchestration.frame.requests import OfVm, StopVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
     DeleteSnapshot,
@@ -23,6 +23,7 @@ from novacron.vm.errors import VmConflictError
 from novacron.vm.live import bitmap_files
 from novacron.vm.storage import block_jobs, block_nodes
 from novacron.vm.storage.drivers import driver_for
+from tests.orchestration.availability.replication.test_replication import replica
 from tests.orchestration.backups.nodes import (
     assert_no_leftovers,
     back_up,
@@ -33,7 +34,6 @@ from tests.orchestration.backups.nodes import (
 )
 from tests.orchestration.qemu_host import MIB, create, do, ended, until
 from tests.orchestration.replicas import next_round, write
-from tests.orchestration.replication.test_replication import replica
 from tests.vm.backups.repositories import shell
 from tests.vm_names import vm_named
 

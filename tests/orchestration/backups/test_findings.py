@@ -8,7 +8,7 @@ import pytest
 
 from novacron.orchestration.backups import coverage, findings
 from novacron.orchestration.backups.records import BackupStatus, Finding, Schedule, Target
-from novacron.orchestration.identity.core import KnownVm
+from novacron.orchestration.nodes.vm_history.core import KnownVm
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.location import Location
 

@@ -1,7 +1,7 @@
 """Which backups a name or an id means."""
 
 from novacron.orchestration.backups import lineage
-from novacron.orchestration.identity.core import FOREVER, ancestors_of
+from novacron.orchestration.nodes.vm_history.core import FOREVER, ancestors_of
 from novacron.vm.backups.index import Backup
 from novacron.vm.backups.manifest import Lineage
 from novacron.vm.spec import MAX_ANCESTORS, Vm

@@ -20,10 +20,9 @@ from novacron.orchestration.backups.requests import (
     RestoreBackup,
 )
 from novacron.orchestration.backups.runner import RetentionTask
+from novacron.orchestration.frame.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.host import unfinished_disks
-from novacron.orchestration.live_copies import copies
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
     CloneVm,
@@ -31,6 +30,7 @@ from novacron.orchestration.storage.requests import (
     ResizeDisk,
     TakeSnapshot,
 )
+from novacron.orchestration.vms.live_copies import copies
 from novacron.units import GIB
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.live import disk_stream

@@ -10,8 +10,8 @@ from novacron.orchestration.backups.records import MEMBER_SCHEDULES, SCHEDULES
 from novacron.orchestration.backups.requests import RestoreAllBackups
 from novacron.orchestration.backups.runner import RetentionTask
 from novacron.orchestration.backups.schedule_store import MAX_MEMBER_SCHEDULES
-from novacron.orchestration.projects.records import PROJECTS
-from novacron.orchestration.requests import DeleteVm, EditVm
+from novacron.orchestration.frame.records.projects import PROJECTS
+from novacron.orchestration.frame.requests import DeleteVm, EditVm
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import ProjectQuotaError, VmConflictError
 from novacron.vm.versions import SPEC_VERSION

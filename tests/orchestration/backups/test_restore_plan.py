@@ -9,8 +9,8 @@ from novacron.orchestration.backups.records import Schedule
 from novacron.orchestration.backups.restore_placement import place
 from novacron.orchestration.backups.restore_plan import Present
 from novacron.orchestration.backups.restore_selection import LastSeen, select
-from novacron.orchestration.identity.core import FOREVER
 from novacron.orchestration.networks.records import NicRecord
+from novacron.orchestration.nodes.vm_history.core import FOREVER
 from novacron.placement.hosts import CPUS, MEMORY, Host, disk
 from novacron.units import GIB
 from novacron.vm.backups.index import Backup

@@ -13,19 +13,19 @@ from novacron.orchestration.backups.requests import (
     SetBackupSchedule,
     VerifyBackup,
 )
+from novacron.orchestration.frame.requests import EditVm, OfVm
 from novacron.orchestration.networks import host_fit
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.networks.requests import OfNic
-from novacron.orchestration.requests import EditVm, OfVm
 from novacron.orchestration.storage.requests import AddDisk
 from novacron.vm.devices import firmware
 from novacron.vm.errors import VmCapacityError, VmError, VmInvalidError, VmUnavailableError
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Publish
 from tests.orchestration.backups.nodes import assert_no_leftovers, back_up, disks, listed
-from tests.orchestration.imports.test_archives import parts_of
 from tests.orchestration.networks.reserving import add_network, add_vm, delete_vm, until_reserved
 from tests.orchestration.qemu_host import MIB, bring, create, do, ended, failure, until
+from tests.orchestration.storage.test_archive_imports import parts_of
 from tests.vm_names import id_of, vm_named
 
 pytestmark = pytest.mark.slow

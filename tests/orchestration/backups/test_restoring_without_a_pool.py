@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from novacron.orchestration.backups.requests import RestoreBackup
-from novacron.orchestration.requests import DeleteVm, EditVm
+from novacron.orchestration.frame.requests import DeleteVm, EditVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
     GiveUpPool,

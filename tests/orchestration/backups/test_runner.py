@@ -7,12 +7,12 @@ import pytest
 import trio
 
 from novacron.api.operations import response_models
+from novacron.orchestration.availability.drains.requests import DrainNode
 from novacron.orchestration.backups import core, creation, runner, verification_runner
 from novacron.orchestration.backups.records import SCHEDULES, STATUS, Schedule
 from novacron.orchestration.backups.requests import RestoreBackup, SetBackupSchedule
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.drains.requests import DrainNode
-from novacron.orchestration.requests import DeleteVm, EditVm
+from novacron.orchestration.frame.requests import DeleteVm, EditVm
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from tests.orchestration.backups.nodes import back_up, disks, listed, migrate, restored

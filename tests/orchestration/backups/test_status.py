@@ -13,9 +13,9 @@ from novacron.orchestration.backups import creation, targets, verification_runne
 from novacron.orchestration.backups.records import SCHEDULES, VERIFICATIONS
 from novacron.orchestration.backups.requests import ReadBackupStatus, RestoreBackup, VerifyBackup
 from novacron.orchestration.backups.verification import VerifyTask
-from novacron.orchestration.controller import WHOLE
+from novacron.orchestration.frame.controller import WHOLE
+from novacron.orchestration.frame.requests import DeleteVm
 from novacron.orchestration.projects.requests import CreateProject
-from novacron.orchestration.requests import DeleteVm
 from novacron.parsing.project_names import TEST_PROJECT_MARK
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmInvalidError, VmNotFoundError

@@ -9,7 +9,7 @@ from novacron.orchestration.backups import process_copies
 from novacron.orchestration.backups.probes import Probe, Survey
 from novacron.orchestration.backups.process_copies import RESTIC_PROCESSES
 from novacron.orchestration.backups.requests import UnlockBackupTarget, VerifyBackup
-from novacron.orchestration.doctor.backup_targets import judge_target, target_checks
+from novacron.orchestration.checks.doctor.backup_targets import judge_target, target_checks
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import (
     VmCapacityError,

@@ -3,7 +3,7 @@
 import pytest
 
 from novacron.orchestration.backups.requests import ReplaceFromBackup
-from novacron.orchestration.requests import OfVm, StopVm
+from novacron.orchestration.frame.requests import OfVm, StopVm
 from tests.orchestration import tpm_guest
 from tests.orchestration.backups.nodes import assert_no_leftovers, back_up, migrate
 from tests.orchestration.qemu_host import answering, boot, do, shell

@@ -19,6 +19,7 @@ from novacron.vm.live.saved_clusters import overlaid
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage import block_nodes
 from novacron.vm.storage.nbd import ZERO, Extent
+from tests.orchestration.availability.replication.test_replication import replica
 from tests.orchestration.backups.nodes import (
     assert_no_leftovers,
     back_up,
@@ -39,7 +40,6 @@ from tests.orchestration.qemu_host import (
     until,
 )
 from tests.orchestration.replicas import next_round, write
-from tests.orchestration.replication.test_replication import replica
 from tests.orchestration.sites.rounds import test_vms as rounds
 from tests.orchestration.sites.rounds.streams import link_to
 from tests.vm_names import vm_named

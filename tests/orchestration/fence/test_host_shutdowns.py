@@ -18,9 +18,9 @@ from novacron.cluster.fence.core import EXTENSION_SECONDS
 from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX, Heartbeat, parse_lease_seconds
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.fence.cluster_fence import ClusterFence
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.nodes.departures import Departures
 from novacron.orchestration.nodes.scrubs import Scrubs
-from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmUnavailableError
 from tests.orchestration.fence.simulation import Memory, World
 from tests.orchestration.twins import Switchboard

@@ -9,8 +9,8 @@ import trio
 from novacron.cluster.fence.late_returns import WINDOW_SECONDS, LateReturns
 from novacron.cluster.fence.stragglers import MAX_QUIET_SECONDS, MAX_WAIT_SECONDS, Stragglers
 from novacron.cluster.state.store import Revision
-from novacron.orchestration.failover.recovery import VmRecovery
-from novacron.orchestration.failover.stranded import StrandedVms
+from novacron.orchestration.availability.failover.recovery import VmRecovery
+from novacron.orchestration.availability.failover.stranded import StrandedVms
 from novacron.orchestration.fence.keys import OWNER_PREFIX
 from tests.orchestration.fence.simulation import World
 

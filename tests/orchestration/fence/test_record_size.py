@@ -4,9 +4,9 @@ import pytest
 
 from novacron.cluster.state.store import MAX_VALUE_BYTES
 from novacron.orchestration.fence.hosted import Description
+from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.host import record_size
 from novacron.orchestration.networks.port_settings import PortSettings
-from novacron.orchestration.requests import EditVm
 from novacron.orchestration.storage.requests import AddDisk, RestoreSnapshot, TakeSnapshot
 from novacron.units import KIB, MIB
 from novacron.vm.errors import VmCapacityError

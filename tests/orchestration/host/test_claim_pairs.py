@@ -5,11 +5,11 @@ import itertools
 import pytest
 import trio
 
+from novacron.orchestration.availability.drains.requests import DrainNode
+from novacron.orchestration.availability.replication.blocks import ReplicaSender
 from novacron.orchestration.backups.requests import AddBackupTarget, CreateBackup
-from novacron.orchestration.drains.requests import DrainNode
+from novacron.orchestration.frame.requests import EditVm, RestartVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.replication.blocks import ReplicaSender
-from novacron.orchestration.requests import EditVm, RestartVm
 from novacron.orchestration.sites.rounds import frames
 from novacron.orchestration.sites.rounds.sender import RoundDisplacedError
 from novacron.orchestration.sites.rounds.transmission import Transmission

@@ -8,6 +8,7 @@ import pytest
 import trio
 import trio.testing
 
+from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.host.claim_rules import (
     READERS,
     TASKS,
@@ -16,9 +17,8 @@ from novacron.orchestration.host.claim_rules import (
     use_of_task,
     verdict,
 )
-from novacron.orchestration.requests import EditVm
-from novacron.orchestration.shutdown import local
-from novacron.orchestration.shutdown.calls import GuestsRequest
+from novacron.orchestration.nodes.shutdown import local
+from novacron.orchestration.nodes.shutdown.calls import GuestsRequest
 from novacron.orchestration.storage.requests import DeleteSnapshot
 from novacron.tasks.kinds import traits_of
 from novacron.tasks.kinds_snapshot import SNAPSHOT

@@ -3,9 +3,9 @@
 import pytest
 import trio
 
+from novacron.orchestration.frame.requests import RestartVm
 from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import RestartVm
 from novacron.orchestration.storage.requests import RestoreSnapshot
 from novacron.vm.hypervisor import Hypervisor
 from tests.orchestration.qemu_host import create, state, take, until

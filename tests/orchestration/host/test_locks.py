@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from novacron.orchestration.frame.requests import OfVm
 from novacron.orchestration.host import locks
 from novacron.orchestration.host.locks import acquire_locks
-from novacron.orchestration.requests import OfVm
 from novacron.orchestration.storage.requests import AddDisk, DeleteSnapshot, TakeSnapshot
 from novacron.vm.devices.registry import state_files, writable_disks
 from novacron.vm.spec import Taken

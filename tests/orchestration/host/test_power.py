@@ -10,8 +10,15 @@ import trio
 
 from bench.processes import free_port
 from novacron.database.host_records import Put
+from novacron.orchestration.frame.requests import (
+    DeleteVm,
+    EditVm,
+    OfVm,
+    PublishedPort,
+    RestartVm,
+    StopVm,
+)
 from novacron.orchestration.host import run_state
-from novacron.orchestration.requests import DeleteVm, EditVm, OfVm, PublishedPort, RestartVm, StopVm
 from novacron.vm.errors import (
     VmCapacityError,
     VmConflictError,

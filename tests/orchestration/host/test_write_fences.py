@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host.hooks import PeerRelease
 from novacron.orchestration.host.write_fences import HostReport, MountReport, WriteFences, judge
-from novacron.orchestration.peers import Node
 from novacron.vm.storage.pool import Pool
 from novacron.vm.versions import FENCE_SPEC_VERSION
 

@@ -4,8 +4,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from novacron.orchestration.frame.peers import TIMEOUT_SECONDS
 from novacron.orchestration.migration.bitmaps import BitmapTransfer
-from novacron.orchestration.peers import TIMEOUT_SECONDS
 from novacron.units import GIB, TIB
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import bitmaps

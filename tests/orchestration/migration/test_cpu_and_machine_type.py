@@ -2,8 +2,8 @@
 
 import pytest
 
+from novacron.orchestration.frame.requests import CreateVm, OfVm, StopVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import CreateVm, OfVm, StopVm
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu import address_space
 from tests.orchestration.migration.test_migrations import move, runs

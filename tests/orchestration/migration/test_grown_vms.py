@@ -6,10 +6,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 from guest.build import APPEND
-from novacron.orchestration import spec_versions
+from novacron.orchestration.frame import spec_versions
+from novacron.orchestration.frame.requests import OfVm
 from novacron.orchestration.migration.forecast import compressed_size
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import OfVm
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.live import migration
 from novacron.vm.qemu import ram_blocks

@@ -3,11 +3,12 @@
 import pytest
 import trio
 
+from novacron.orchestration.frame.requests import EditVm, StopVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import EditVm, StopVm
 from novacron.orchestration.storage.requests import CloneVm, DeleteSnapshot, TakeSnapshot
 from novacron.orchestration.vms import overlays
 from novacron.vm.errors import VmConflictError
+from tests.orchestration.availability.replication.test_replication import disks, replica
 from tests.orchestration.qemu_host import (
     MIB,
     create,
@@ -19,7 +20,6 @@ from tests.orchestration.qemu_host import (
 )
 from tests.orchestration.replicas import next_round
 from tests.orchestration.replicas import write as write_as_guest
-from tests.orchestration.replication.test_replication import disks, replica
 from tests.sampling import soak_only
 from tests.vm.disk_files import content, write
 from tests.vm_names import id_of, vm_named

@@ -9,14 +9,14 @@ import pytest
 import trio
 
 from novacron.errors import NetworkError
-from novacron.orchestration.drains.requests import DrainNode
+from novacron.orchestration.availability.drains.requests import DrainNode
+from novacron.orchestration.frame.requests import CreateVm, EditVm, OfVm
 from novacron.orchestration.migration import (
     incoming,
     outgoing,
     takeover,
 )
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import CreateVm, EditVm, OfVm
 from novacron.orchestration.storage.requests import DeleteSnapshot, ResizeDisk, TakeSnapshot
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from tests.orchestration.qemu_host import (

@@ -6,11 +6,11 @@ import pytest
 import trio
 
 from novacron.errors import NetworkError
-from novacron.orchestration.drains.requests import DrainNode
+from novacron.orchestration.availability.drains.requests import DrainNode
+from novacron.orchestration.frame.requests import StopVm
 from novacron.orchestration.migration import offer_builder
 from novacron.orchestration.migration.memory_destination import IncomingMemory
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import StopVm
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.live import migration, mirroring
 from novacron.vm.storage.images.store import index_file

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from novacron.orchestration.frame.requests import DeleteVm, OfVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import DeleteVm, OfVm
 from novacron.orchestration.storage.requests import DeleteSnapshot, ResizeDisk, RestoreSnapshot
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from tests.listing import matching

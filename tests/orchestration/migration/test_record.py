@@ -9,10 +9,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 from novacron import observe
-from novacron.orchestration.metrics.history import UsageSampleHistory
+from novacron.orchestration.frame.requests import OfVm, ReadLog, StopVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import OfVm, ReadLog, StopVm
 from novacron.orchestration.storage.requests import TakeSnapshot
+from novacron.orchestration.vms.metrics.history import UsageSampleHistory
 from novacron.vm.qemu.guest_agent import GuestAgent
 from novacron.vm.spec import Taken
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
@@ -50,7 +50,7 @@ def patience(monkeypatch):
     for deadline in (
         "migration.history.HISTORY_SECONDS",
         "migration.history.CONSOLE_SECONDS",
-        "metrics.usage.HEARTBEAT_TIMEOUT_SECONDS",
+        "vms.metrics.usage.HEARTBEAT_TIMEOUT_SECONDS",
     ):
         monkeypatch.setattr(f"novacron.orchestration.{deadline}", 120.0)
 

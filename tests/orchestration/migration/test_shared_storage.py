@@ -4,13 +4,13 @@ import shutil
 
 import pytest
 
+from novacron.orchestration.frame.requests import DeleteVm, StopVm
 from novacron.orchestration.migration import (
     incoming,
     messages,
 )
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import DeleteVm, StopVm
 from novacron.orchestration.storage.requests import AddDisk, RemoveDisk
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm

@@ -5,12 +5,12 @@ from unittest import mock
 
 import trio
 
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.requests import DeleteVm
 from novacron.orchestration.networks import nic_publisher, reservations
 from novacron.orchestration.networks.records import NETWORKS, NODES, NodeRecord
 from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.orchestration.networks.survey import NodeSurvey
-from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import DeleteVm
 from tests.orchestration.qemu_host import create, ended, until
 from tests.orchestration.sharing import cluster_of
 

@@ -15,7 +15,8 @@ from novacron.cluster.collections.service import Collections
 from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
 from novacron.cluster.state.store import Change, Listing, Put, StateStore
 from novacron.errors import NetworkError
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.peers import Node, call_handler, unwrap_response
 from novacron.orchestration.host.run_state import RunState
 from novacron.orchestration.networks.gateways import GatewayOwnership
 from novacron.orchestration.networks.host import HostNetworks
@@ -23,7 +24,6 @@ from novacron.orchestration.networks.local_nics import LocalNics
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.underlay import Underlay
-from novacron.orchestration.peers import Node, call_handler, unwrap_response
 from novacron.tasks.events import Events
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks.description import HostDescription

@@ -9,12 +9,12 @@ from novacron.orchestration.backups.network_definitions import (
     definition_of,
     definitions_for,
 )
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.networks.addresses import first_free, parse_mac
 from novacron.orchestration.networks.definition import check_new, define, edited
 from novacron.orchestration.networks.host_fit import check_outside_address, fitted
 from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
 from novacron.orchestration.networks.survey import NodeSurvey
-from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmError
 from novacron.vm.spec import Nic, Vm
 

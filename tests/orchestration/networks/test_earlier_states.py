@@ -4,13 +4,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.requests import EditVm, OfVm
 from novacron.orchestration.networks import availability, listeners
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import NICS
 from novacron.orchestration.networks.requests import AddNic, EditFirewall
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.orchestration.requests import EditVm, OfVm
 from novacron.orchestration.storage.requests import CloneVm
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnavailableError

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from novacron.api.operations.response_models import VmFirewall
+from novacron.orchestration.frame.requests import EditVm, OfVm
 from novacron.orchestration.host.hooks import PeerRelease
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GATEWAYS, GatewayRecord
@@ -14,7 +15,6 @@ from novacron.orchestration.networks.requests import (
     RemoveFirewallRule,
 )
 from novacron.orchestration.networks.vm_filters import VmFilters
-from novacron.orchestration.requests import EditVm, OfVm
 from novacron.vm.errors import VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Publish, Vm
 from novacron.vm.versions import check_receiver, required_version

@@ -2,8 +2,8 @@
 
 import pytest
 
-from novacron.orchestration.identity.core import AwayVm, Census, KnownVm
 from novacron.orchestration.networks.firewall_peers import name_peers
+from novacron.orchestration.nodes.vm_history.core import AwayVm, Census, KnownVm
 from novacron.vm.spec import Firewall, FirewallRule, Vm
 
 RULE = FirewallRule(peer_vm="1", peer_vm_name="shop_db")

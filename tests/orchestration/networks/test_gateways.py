@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.networks import gateway_core
 from novacron.orchestration.networks.records import GATEWAYS, NETWORKS, NODES, NodeRecord
-from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmConflictError
 from novacron.vm.networks.kernel.conntrack import Connection, Flow
 from tests.orchestration.networks.simulation import private_network, simulate

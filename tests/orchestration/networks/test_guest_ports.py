@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.networks import guest_ports
 from novacron.orchestration.networks.guest_ports import GuestPorts
 from novacron.orchestration.networks.records import GatewayRecord, NicRecord, NodeRecord
-from novacron.orchestration.peers import Node
 from novacron.parsing.project_names import project_of
 from novacron.vm.errors import ProjectRuleError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.spec import Nic, Vm

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.networks.records import NETWORKS, NICS, NODES, NicRecord
 from novacron.orchestration.networks.survey import NodeSurvey
-from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Vm
 from tests.orchestration.networks.simulation import private_network, simulate

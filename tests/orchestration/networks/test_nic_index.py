@@ -1,12 +1,12 @@
 """A firewall that is resolved from its peers' records alone equals one resolved from all."""
 
+from novacron.orchestration.frame.requests import OfVm
 from novacron.orchestration.networks.effective_firewall import Directory
 from novacron.orchestration.networks.firewall_view import firewall_view
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.ledger import NicLedger
 from novacron.orchestration.networks.requests import EditFirewall
 from novacron.orchestration.networks.vm_filters import VmFilters
-from novacron.orchestration.requests import OfVm
 from tests.orchestration.networks.reserving import add_network, add_vm, delete_vm, nodes, reserved
 from tests.orchestration.qemu_host import until
 from tests.vm_names import vm_named

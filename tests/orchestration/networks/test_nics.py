@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from bench.lab.netns import Lab
+from novacron.orchestration.frame.requests import EditVm, OfVm
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.requests import (
@@ -17,7 +18,6 @@ from novacron.orchestration.networks.requests import (
     OfNic,
     RemoveFirewallRule,
 )
-from novacron.orchestration.requests import EditVm, OfVm
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.live import nic_hot_plug
 from novacron.vm.versions import check_receiver

@@ -1,8 +1,8 @@
 """A census of a firewall's peers finds the VMs that were restored from them, on any node."""
 
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.networks.peer_census import PeerCensus
-from novacron.orchestration.peers import Node
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from tests.orchestration.networks.reserving import delete_vm, nodes
 from tests.orchestration.qemu_host import create, until
 from tests.vm_names import vm_named

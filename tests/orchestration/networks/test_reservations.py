@@ -8,12 +8,12 @@ import pytest
 from novacron.cluster.members import MEMBERS, MemberRecord
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Delete
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.frame.requests import CreateVm, EditVm, NewNic
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.networks import listeners, nic_publisher, reservations
 from novacron.orchestration.networks.records import NICS
-from novacron.orchestration.requests import CreateVm, EditVm, NewNic
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.storage.requests import CloneVm, RestoreTrashEntry
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError
 from novacron.vm.spec import Nic, Vm

@@ -5,9 +5,9 @@ from functools import partial
 import pytest
 
 from novacron.api.operations.response_models import GuestNetwork as NetworkResponse
+from novacron.orchestration.frame.requests import CreateVm, NewNic
 from novacron.orchestration.networks.records import NETWORKS, NICS
 from novacron.orchestration.networks.requests import EditNetwork
-from novacron.orchestration.requests import CreateVm, NewNic
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Vm
 from tests.orchestration.networks.reserving import add_network, add_vm, delete_vm, nodes, outcomes

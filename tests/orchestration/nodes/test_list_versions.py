@@ -5,12 +5,12 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.nodes import list_versions
 from novacron.orchestration.nodes.calls import HostReport
 from novacron.orchestration.nodes.list_versions import ListVersions
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.status import HostStatus
-from novacron.orchestration.peers import Node
 from tests.orchestration.twins import Switchboard
 
 

@@ -7,13 +7,13 @@ import pytest
 import trio
 
 from novacron.cluster.state.gossip.store import GossipStore
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.nodes import neighbours, vm_lookup
 from novacron.orchestration.nodes.calls import HostQuery, HostReport
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.reports import HostGossip
 from novacron.orchestration.nodes.status import HostStatus, parse_cpuinfo, read_host
 from novacron.orchestration.nodes.vm_lookup import matches_vm
-from novacron.orchestration.peers import Node
 from novacron.tasks.events import Events
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 from tests.orchestration.twins import Switchboard

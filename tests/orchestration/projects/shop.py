@@ -3,10 +3,10 @@
 import pytest
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.records.projects import PROJECTS, RESERVATIONS, TRASH_KEY
+from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.projects.core import NOTHING
-from novacron.orchestration.projects.records import PROJECTS, RESERVATIONS, TRASH_KEY
 from novacron.orchestration.projects.requests import CreateProject, EditProject
-from novacron.orchestration.requests import CreateVm
 from tests.orchestration.qemu_host import MIB, failure, until
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from novacron.orchestration.identity.primaries import PRIMARIES
+from novacron.orchestration.frame.records.primaries import PRIMARIES
 from tests.orchestration.sites.recovery.test_two_sites import (
     TINY,
     done,

@@ -14,13 +14,13 @@ from novacron.orchestration.backups.requests import (
     RestoreAllBackups,
     RestoreBackup,
 )
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.frame.records.projects import PROJECTS
+from novacron.orchestration.frame.requests import DeleteVm, EditVm, OfVm, StopVm
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.imports.requests import SendVm
 from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.projects import ledger, rules
-from novacron.orchestration.projects.records import PROJECTS
-from novacron.orchestration.requests import DeleteVm, EditVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
     CloneVm,
@@ -37,7 +37,6 @@ from novacron.vm.spec import Vm
 from novacron.vm.storage.images.file_streams import Upload
 from tests.orchestration.backups.nodes import back_up
 from tests.orchestration.grown import MAXIMA, grow
-from tests.orchestration.imports.test_archives import parts_of
 from tests.orchestration.networks.reserving import add_network, delete_vm
 from tests.orchestration.projects.shop import (
     add_project,
@@ -50,6 +49,7 @@ from tests.orchestration.projects.shop import (
 )
 from tests.orchestration.qemu_host import MIB, bring, create, do, ended, submit, until
 from tests.orchestration.scheduler.test_scheduler import ANN
+from tests.orchestration.storage.test_archive_imports import parts_of
 from tests.orchestration.storage.test_trash import write
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.vm_names import id_of

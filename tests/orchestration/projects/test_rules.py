@@ -5,8 +5,10 @@ from typing import get_args
 import pytest
 
 from novacron.cli.projects import HOST_ACCESS
-from novacron.orchestration.doctor.projects import project_checks
-from novacron.orchestration.images.requests import ImportImage
+from novacron.orchestration.availability.replication.requests import CloneReplica
+from novacron.orchestration.checks.doctor.projects import project_checks
+from novacron.orchestration.frame.records.projects import PROJECTS, HostAccess, Project
+from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.imports.requests import PlanImport
 from novacron.orchestration.networks.requests import AddNic, EditNic, OfNic
 from novacron.orchestration.nodes import own
@@ -19,10 +21,8 @@ from novacron.orchestration.projects.core import (
     use_of,
     use_of_spec,
 )
-from novacron.orchestration.projects.records import PROJECTS, HostAccess, Project
 from novacron.orchestration.projects.requests import CreateProject, EditProject
-from novacron.orchestration.replication.requests import CloneReplica
-from novacron.orchestration.requests import EditVm
+from novacron.orchestration.storage.images.requests import ImportImage
 from novacron.orchestration.storage.requests import (
     AddDisk,
     CloneVm,
@@ -34,11 +34,11 @@ from novacron.orchestration.vms.trash.entries import displaced_state
 from novacron.vm.errors import ProjectRuleError
 from novacron.vm.spec import Disk, Displaced, Nic, Publish, Vm
 from novacron.vm.versions import PROJECTS_SPEC_VERSION
-from tests.orchestration.imports.test_archives import parts_of
 from tests.orchestration.networks.reserving import add_network
 from tests.orchestration.projects.shop import add_project, edit_project, new_vm, refused
 from tests.orchestration.qemu_host import MIB, bring, create, do, submit, until
 from tests.orchestration.replicas import next_round
+from tests.orchestration.storage.test_archive_imports import parts_of
 from tests.vm_names import id_of
 
 NOT_ALLOWED = "project.not_allowed"

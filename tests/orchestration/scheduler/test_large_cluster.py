@@ -9,14 +9,14 @@ import trio
 from novacron.api.forwarded import ForwardedCalls
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
+from novacron.orchestration.frame.peer_calls import Empty
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.requests import OfVm
 from novacron.orchestration.nodes.calls import HostReport
 from novacron.orchestration.nodes.neighbours import Neighbours
-from novacron.orchestration.peer_calls import Empty
-from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import OfVm
 from novacron.security import Role
 from novacron.vm.errors import VmCapacityError, VmConflictError
-from tests.orchestration.catalog.test_names import cluster, put, recorded  # noqa: F401
+from tests.orchestration.nodes.vm_catalog.test_names import cluster, put, recorded  # noqa: F401
 from tests.orchestration.scheduler.test_scheduler import ANN, Audit, made, names, pair  # noqa: F401
 
 

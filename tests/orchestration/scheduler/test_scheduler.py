@@ -15,10 +15,10 @@ from novacron.api.websocket.streams import Streams
 from novacron.data_directory import DataDirectory
 from novacron.errors import RemoteProtocolError
 from novacron.ml.component import Ml
-from novacron.orchestration.drains.requests import DrainNode, Rebalance
+from novacron.orchestration.availability.drains.requests import DrainNode, Rebalance
+from novacron.orchestration.frame.requests import CreateVm, DeleteVm, EditVm, OfVm, WatchTask
 from novacron.orchestration.nodes.forwarder import PeerUnansweredError
 from novacron.orchestration.nodes.status import HostStatus, PoolSpace
-from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm, WatchTask
 from novacron.orchestration.scheduler.baseline import common_model
 from novacron.orchestration.scheduler.candidates import build_fleet, host_of, need_of
 from novacron.placement.processors import BASE, LEVELS, highest_model
@@ -289,7 +289,7 @@ async def test_a_host_with_room_asks_no_other_until_it_breaks_a_rule(host, monke
 
 
 def test_numpy_is_imported_when_something_is_placed():
-    modules = "novacron.orchestration.drains.wiring, novacron.orchestration.failover.wiring"
+    modules = "novacron.orchestration.availability.drains.wiring, novacron.orchestration.availability.failover.wiring"
     looked = f"import sys, {modules}; sys.exit('numpy' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", looked]).returncode == 0
 

@@ -20,7 +20,8 @@ import trio
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.dwcp.errors import LinkLostError
 from novacron.errors import NovaCronError
-from novacron.orchestration.peers import Node
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.records.pairings import Grants, Pairing
 from novacron.orchestration.sites.pairing.errors import (
     error_of,
     failure_of,
@@ -28,7 +29,6 @@ from novacron.orchestration.sites.pairing.errors import (
     unreachable_error,
 )
 from novacron.orchestration.sites.pairing.handlers import EVERY_SITE, SiteHandlers, StreamService
-from novacron.orchestration.sites.pairing.records import Grants, Pairing
 from novacron.orchestration.sites.pairing.site_peers import SiteCaller, SiteStatus
 from novacron.orchestration.sites.pairing.store import not_found_error
 from novacron.vm.errors import VmNotFoundError

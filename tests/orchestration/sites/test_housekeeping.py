@@ -8,12 +8,12 @@ import pytest
 from novacron.cluster.trust import addressed_token
 from novacron.errors import NovaCronError
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.identity.primaries import PRIMARIES, Handover, Primary
-from novacron.orchestration.peers import UnknownRequestError
+from novacron.orchestration.frame.peers import UnknownRequestError
+from novacron.orchestration.frame.records.pairings import PAIRINGS, Pairing
+from novacron.orchestration.frame.records.primaries import PRIMARIES, Handover, Primary
 from novacron.orchestration.sites.copies.component import SiteCopies
 from novacron.orchestration.sites.copies.messages import Room
 from novacron.orchestration.sites.copies.records import COPIES
-from novacron.orchestration.sites.pairing.records import PAIRINGS, Pairing
 from novacron.orchestration.sites.protection import administration
 from novacron.orchestration.sites.protection.records import PROTECTIONS
 from novacron.orchestration.sites.recovery.restored_records import without_outdated

@@ -3,7 +3,7 @@
 import pytest
 
 from bench.processes import free_port
-from novacron.orchestration.requests import DeleteVm, OfVm, PublishedPort
+from novacron.orchestration.frame.requests import DeleteVm, OfVm, PublishedPort
 from novacron.orchestration.storage.requests import CloneVm, TakeSnapshot
 from novacron.vm.errors import VmConflictError
 from tests.orchestration.qemu_host import (

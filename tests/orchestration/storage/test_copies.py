@@ -4,14 +4,13 @@ import contextlib
 
 import pytest
 
-from novacron.orchestration.requests import DeleteVm, EditVm
+from novacron.orchestration.frame.requests import DeleteVm, EditVm
 from novacron.orchestration.storage.requests import AddDisk, CloneVm, DeleteSnapshot, RemoveDisk
 from novacron.vm.cloud_init.seed import instance_id, seed_image
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import cdrom_drives, writable_disks
 from novacron.vm.errors import VmConflictError
 from novacron.vm.qemu import freeze
-from tests.orchestration.imports.test_archives import idle, parts_of
 from tests.orchestration.qemu_host import (
     MIB,
     boot_with_disk,
@@ -24,6 +23,7 @@ from tests.orchestration.qemu_host import (
     take,
     until,
 )
+from tests.orchestration.storage.test_archive_imports import idle, parts_of
 from tests.orchestration.storage.test_snapshots import die
 from tests.vm_names import id_of, vm_named
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
+from novacron.orchestration.frame.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.disk_moves import SettleDisk
 from novacron.orchestration.storage.requests import (
     AddDisk,

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
+from novacron.orchestration.frame.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
     DeleteSnapshot,

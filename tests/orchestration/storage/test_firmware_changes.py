@@ -2,9 +2,9 @@
 
 import pytest
 
-from novacron.orchestration.doctor.secure_boot import check_secure_boot
-from novacron.orchestration.replication.requests import CloneReplica
-from novacron.orchestration.requests import CreateVm, DeleteVm
+from novacron.orchestration.availability.replication.requests import CloneReplica
+from novacron.orchestration.checks.doctor.secure_boot import check_secure_boot
+from novacron.orchestration.frame.requests import CreateVm, DeleteVm
 from novacron.orchestration.storage.requests import (
     ChangeFirmware,
     CloneVm,
@@ -19,7 +19,6 @@ from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
 from novacron.vm.uefi.variable_store import read_variables
 from tests.orchestration.backups.nodes import migrate
 from tests.orchestration.disk_contents import assert_clean
-from tests.orchestration.imports.test_archives import idle, parts_of
 from tests.orchestration.qemu_host import (
     MIB,
     create,
@@ -31,6 +30,7 @@ from tests.orchestration.qemu_host import (
     vm_directory,
 )
 from tests.orchestration.replicas import next_round
+from tests.orchestration.storage.test_archive_imports import idle, parts_of
 from tests.vm.uefi.stores import BOOT_ENTRY, OF_2011, OF_2023, changed, install_old_package
 from tests.vm_names import id_of, vm_named
 

@@ -5,7 +5,7 @@ import contextlib
 import pytest
 import trio
 
-from novacron.orchestration.requests import OfVm
+from novacron.orchestration.frame.requests import OfVm
 from novacron.orchestration.storage.requests import DeleteSnapshot
 from novacron.orchestration.vms import overlays
 from tests.orchestration.qemu_host import (

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from novacron.orchestration.requests import EditVm
+from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.storage.requests import CloneVm
 from tests.orchestration.grown import MAXIMA, Size, grow, read_dimm, real_size, write_dimm
 from tests.orchestration.qemu_host import MIB, create, do, restore, state, take

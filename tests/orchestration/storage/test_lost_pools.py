@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from novacron.cli.storage.give_up import _format_losses
-from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
+from novacron.orchestration.frame.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.disks import UndoAddDisk
 from novacron.orchestration.storage.requests import (
     AddDisk,
@@ -24,9 +24,9 @@ from novacron.vm.storage.rbd.saved_pools import initialize_pool
 from novacron.vm.storage.rbd.settings import parse_settings
 from tests.listing import matching
 from tests.orchestration.disk_contents import assert_clean, move
-from tests.orchestration.images.conftest import ANN
 from tests.orchestration.qemu_host import MIB, bring, create, do, empty_trash, failure, state, until
 from tests.orchestration.sharing import cluster_of
+from tests.orchestration.storage.images.conftest import ANN
 from tests.vm.disk_files import raw_disk
 from tests.vm_names import id_of, vm_named
 from tests.waiting import DEADLINE

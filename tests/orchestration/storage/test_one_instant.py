@@ -14,20 +14,20 @@ import pytest
 import trio
 
 from novacron.orchestration.backups.requests import AddBackupTarget, RestoreBackup
-from novacron.orchestration.ceph.requests import AddPool
-from novacron.orchestration.requests import DeleteVm, OfVm
+from novacron.orchestration.frame.requests import DeleteVm, OfVm
+from novacron.orchestration.storage.ceph.requests import AddPool
 from novacron.orchestration.storage.requests import AddDisk, CloneVm, TakeSnapshot
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.registry import DRIVERS
+from tests.orchestration.availability.replication.test_replication import replica
 from tests.orchestration.backups.nodes import back_up
-from tests.orchestration.imports.test_archives import parts_of
-from tests.orchestration.lvm.nodes import san_cluster
 from tests.orchestration.qemu_host import MIB, bring, create, do, empty_trash, ended
 from tests.orchestration.replicas import next_round
-from tests.orchestration.replication.test_replication import replica
 from tests.orchestration.sharing import cluster_of
 from tests.orchestration.sites.rounds import test_vms as rounds
+from tests.orchestration.storage.lvm.nodes import san_cluster
+from tests.orchestration.storage.test_archive_imports import parts_of
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.vm.storage.blob_pools import blobs as blobs
 from tests.vm_names import id_of, vm_named

@@ -16,7 +16,7 @@ import trio
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.errors import NetworkError
-from novacron.orchestration.peers import Node
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.storage import pool_locks
 from novacron.orchestration.storage.pool_locks import PoolLocks
 from novacron.pacing.timeouts import hang_timeout

@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from novacron.database.host_records import Put
-from novacron.orchestration.images.requests import ImportImage
-from novacron.orchestration.requests import OfVm
+from novacron.orchestration.frame.requests import OfVm
+from novacron.orchestration.storage.images.requests import ImportImage
 from novacron.orchestration.vms.provisioner import AdmittedPlan, CreatePlan
 from novacron.tasks.record import Task
 from novacron.vm.errors import VmConflictError

@@ -6,7 +6,7 @@ import signal
 import pytest
 import trio
 
-from novacron.orchestration.requests import OfVm, StopVm
+from novacron.orchestration.frame.requests import OfVm, StopVm
 from novacron.orchestration.storage.requests import DeleteSnapshot, TakeSnapshot
 from novacron.units import GIB, KIB, MIB
 from novacron.vm.errors import VmError

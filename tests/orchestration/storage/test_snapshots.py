@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from novacron.orchestration.requests import EditVm, OfVm, StopVm
+from novacron.orchestration.frame.requests import EditVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError

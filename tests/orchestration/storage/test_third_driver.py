@@ -3,8 +3,8 @@
 import pytest
 
 from novacron.orchestration.backups.requests import AddBackupTarget, RestoreBackup
-from novacron.orchestration.doctor.pools import check_pool
-from novacron.orchestration.requests import DeleteVm
+from novacron.orchestration.checks.doctor.pools import check_pool
+from novacron.orchestration.frame.requests import DeleteVm
 from novacron.orchestration.storage.requests import RestoreSnapshot, TakeSnapshot
 from novacron.vm.errors import VmConflictError
 from tests.orchestration.backups.nodes import back_up, migrate

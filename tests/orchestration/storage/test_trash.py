@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from novacron.files.stored import new_id
+from novacron.orchestration.frame.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
     DeleteSnapshot,

@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
-from novacron.orchestration.doctor.pools import check_twins
-from novacron.orchestration.requests import DeleteVm
+from novacron.orchestration.checks.doctor.pools import check_twins
+from novacron.orchestration.frame.requests import DeleteVm
 from novacron.orchestration.storage.disk_moves import MoveDiskTask, SettleDisk, SettleFiles
 from novacron.orchestration.storage.requests import (
     AddDisk,

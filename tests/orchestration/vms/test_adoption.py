@@ -6,7 +6,7 @@ import signal
 import pytest
 import trio
 
-from novacron.orchestration.requests import DeleteVm, StopVm
+from novacron.orchestration.frame.requests import DeleteVm, StopVm
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.qemu import processes
 from novacron.vm.spec import Move

@@ -2,8 +2,8 @@
 
 import pytest
 
+from novacron.orchestration.frame.requests import EditVm, OfVm, RestartVm, StopVm
 from novacron.orchestration.nodes.status import HostStatus, read_host
-from novacron.orchestration.requests import EditVm, OfVm, RestartVm, StopVm
 from novacron.orchestration.scheduler.baseline import (
     common_model,
     common_type,

@@ -1,8 +1,8 @@
 """A stored CPU model is repaired when its guest boots, and never under a running guest."""
 
+from novacron.orchestration.frame.requests import RestartVm
 from novacron.orchestration.host import cold_starts
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import RestartVm
 from novacron.placement.processors import BASE, LEVELS, MITIGATIONS, repair_model
 from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.qemu.installation import Qemu

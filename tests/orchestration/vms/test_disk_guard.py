@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from novacron.orchestration.doctor.disk import check_disk
+from novacron.orchestration.availability.replication import service
+from novacron.orchestration.checks.doctor.disk import check_disk
+from novacron.orchestration.frame.requests import OfVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.replication import service
-from novacron.orchestration.requests import OfVm
 from novacron.orchestration.vms import disk_guard
 from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmCapacityError, VmError

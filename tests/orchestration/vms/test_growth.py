@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from novacron.orchestration.requests import EditVm, OfVm, RestartVm
+from novacron.orchestration.frame.requests import EditVm, OfVm, RestartVm
 from novacron.orchestration.vms import growth
 from novacron.units import GIB, MIB
 from novacron.vm import hypervisor

@@ -5,7 +5,7 @@ from base64 import b64encode
 import pytest
 import trio
 
-from novacron.orchestration.requests import Execute, OfVm, ReadLog, StopVm
+from novacron.orchestration.frame.requests import Execute, OfVm, ReadLog, StopVm
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnresponsiveError
 from tests.orchestration.qemu_host import MIB, boot, create, ended, run, state, until
 from tests.prerequisites import tmpfs

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from novacron.orchestration.images.requests import ChangeCdrom
-from novacron.orchestration.requests import CreateVm, EditVm, OfVm, StopVm
+from novacron.orchestration.frame.requests import CreateVm, EditVm, OfVm, StopVm
+from novacron.orchestration.storage.images.requests import ChangeCdrom
 from novacron.orchestration.storage.requests import AddDisk
 from novacron.units import GIB
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError

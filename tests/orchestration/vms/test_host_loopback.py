@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from guest.build import build
+from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import EditVm
 from novacron.vm.qemu import loopback_guard
 from tests.orchestration.qemu_host import MIB, Host, boot, create, ended, shell
 from tests.orchestration.twins import Switchboard

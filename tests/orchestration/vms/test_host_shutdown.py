@@ -13,7 +13,7 @@ from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.files.lock import DataDirectoryLock
 from novacron.orchestration.backups.host_shutdown import serve_backup
-from novacron.orchestration.requests import OfVm
+from novacron.orchestration.frame.requests import OfVm
 from novacron.orchestration.vms.host_shutdown import EXIT_SECONDS, dependents, shut_down_guests
 from novacron.security.keys.keyring import Keyring
 from novacron.tasks.kinds import traits_of

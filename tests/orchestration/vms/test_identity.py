@@ -4,15 +4,15 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from novacron.orchestration.catalog.volume_sync import sync_with_volumes
+from novacron.orchestration.frame.peer_calls import Empty
+from novacron.orchestration.frame.requests import CreateVm, DeleteVm, EditVm, RestartVm
+from novacron.orchestration.frame.spec_versions import SPEC_VERSION_CALL, SpecVersion
 from novacron.orchestration.host.hooks import PeerRelease
 from novacron.orchestration.imports.requests import SendVm
-from novacron.orchestration.peer_calls import Empty
-from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, RestartVm
+from novacron.orchestration.nodes.vm_catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.scheduler.creation import _for_release
 from novacron.orchestration.sites.pairing.component import SitePairing
 from novacron.orchestration.sites.pairing.partner_releases import PartnerReleases
-from novacron.orchestration.spec_versions import SPEC_VERSION_CALL, SpecVersion
 from novacron.orchestration.storage.requests import (
     CloneVm,
     RestoreSnapshot,
@@ -21,7 +21,7 @@ from novacron.orchestration.storage.requests import (
 from novacron.vm.errors import VmError, VmInvalidError
 from novacron.vm.storage.images.file_streams import Upload
 from novacron.vm.versions import IDENTITY_SPEC_VERSION, required_version
-from tests.orchestration.imports.test_archives import idle, parts_of, take_in
+from tests.orchestration.availability.replication.test_mixed_releases import assume_peers
 from tests.orchestration.migration.test_migrations import move
 from tests.orchestration.qemu_host import (
     MIB,
@@ -37,9 +37,9 @@ from tests.orchestration.qemu_host import (
     take,
     until,
 )
-from tests.orchestration.replication.test_mixed_releases import assume_peers
 from tests.orchestration.scheduler.test_scheduler import ANN
 from tests.orchestration.sites.memory_sites import memory_sites
+from tests.orchestration.storage.test_archive_imports import idle, parts_of, take_in
 from tests.vm.foreign.samples import pack
 from tests.vm_names import id_of, vm_named
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from novacron.orchestration.requests import CreateVm, StopVm
+from novacron.orchestration.frame.requests import CreateVm, StopVm
 from novacron.orchestration.storage.requests import CloneVm
 from novacron.vm.devices import registry
 from novacron.vm.errors import VmUnavailableError

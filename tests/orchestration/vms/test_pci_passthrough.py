@@ -6,11 +6,11 @@ import subprocess
 import pytest
 import trio
 
-from novacron.orchestration.doctor.pci import check_devices
+from novacron.orchestration.checks.doctor.pci import check_devices
+from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.nodes.status import read_host
-from novacron.orchestration.requests import EditVm
 from novacron.orchestration.scheduler.candidates import build_fleet, host_of, need_of
 from novacron.vm.devices.passthrough import PciPassthrough
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError

@@ -6,17 +6,17 @@ import pytest
 import trio
 
 from novacron.database.host_records import Put
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.requests import CreateVm, DeleteVm, EditVm, OfVm, PublishedPort
+from novacron.orchestration.frame.spec_versions import check_spec_supported, serve_spec_version
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.nodes.status import HostStatus
-from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm, PublishedPort
 from novacron.orchestration.scheduler.candidates import (
     build_fleet,
     host_of,
     need_of,
     need_of_listed,
 )
-from novacron.orchestration.spec_versions import check_spec_supported, serve_spec_version
 from novacron.orchestration.storage.requests import AddDisk, RemoveDisk
 from novacron.orchestration.vms.provisioner import AdmittedPlan, CreatePlan
 from novacron.vm.errors import (

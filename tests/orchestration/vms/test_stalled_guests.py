@@ -13,14 +13,14 @@ import subprocess
 
 import pytest
 
-from novacron.orchestration.catalog.records import TAKEOVERS, Takeover, takeover_key
-from novacron.orchestration.ceph.requests import AddPool
-from novacron.orchestration.doctor.disk_errors import check_disk_errors
-from novacron.orchestration.metrics import faults
+from novacron.orchestration.checks.doctor.disk_errors import check_disk_errors
+from novacron.orchestration.frame.requests import OfVm, StopVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import OfVm, StopVm
+from novacron.orchestration.nodes.vm_catalog.records import TAKEOVERS, Takeover, takeover_key
+from novacron.orchestration.storage.ceph.requests import AddPool
 from novacron.orchestration.storage.requests import OfSnapshot, TakeSnapshot
 from novacron.orchestration.vms import stalled_guests
+from novacron.orchestration.vms.metrics import faults
 from novacron.vm.devices.drive import Drive
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.qemu import error_log

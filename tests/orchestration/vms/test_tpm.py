@@ -6,10 +6,10 @@ import signal
 import pytest
 import trio
 
+from novacron.orchestration.availability.replication.requests import CloneReplica
 from novacron.orchestration.backups.disks import _check_replaceable
+from novacron.orchestration.frame.requests import CreateVm, DeleteVm, EditVm
 from novacron.orchestration.host.state_saver import StateSaver
-from novacron.orchestration.replication.requests import CloneReplica
-from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm
 from novacron.orchestration.storage.requests import (
     CloneVm,
     RestoreSnapshot,
@@ -22,7 +22,6 @@ from novacron.vm.qemu import installation
 from novacron.vm.qemu.processes import wait_for_exit
 from novacron.vm.spec import Vm
 from tests.orchestration.disk_contents import assert_clean, move
-from tests.orchestration.imports.test_archives import idle, parts_of
 from tests.orchestration.qemu_host import (
     answering,
     boot,
@@ -35,6 +34,7 @@ from tests.orchestration.qemu_host import (
     vm_directory,
 )
 from tests.orchestration.replicas import next_round
+from tests.orchestration.storage.test_archive_imports import idle, parts_of
 from tests.orchestration.tpm_guest import READ, in_pool, store, store_and_wait
 from tests.vm_names import id_of, vm_named
 from tests.waiting import DEADLINE

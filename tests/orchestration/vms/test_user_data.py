@@ -1,6 +1,6 @@
 """What ``vm create`` says about user data."""
 
-from novacron.orchestration.requests import CreateVm
+from novacron.orchestration.frame.requests import CreateVm
 from tests.orchestration.qemu_host import MIB, ended, submit
 from tests.vm.cloud_init.test_seed import KEY
 

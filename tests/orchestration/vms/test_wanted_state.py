@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from novacron.database.host_records import Put
-from novacron.orchestration.requests import DeleteVm, OfVm, RestartVm, StopVm
+from novacron.orchestration.frame.requests import DeleteVm, OfVm, RestartVm, StopVm
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError

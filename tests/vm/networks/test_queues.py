@@ -2,8 +2,8 @@
 
 import pytest
 
+from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import EditVm
 from novacron.vm.errors import VmInvalidError
 from tests.orchestration.conftest import hosts as hosts
 from tests.orchestration.qemu_host import boot, create, ended, shell

@@ -2,7 +2,7 @@
 
 import pytest
 
-from novacron.orchestration.requests import EditVm
+from novacron.orchestration.frame.requests import EditVm
 from novacron.units import GIB
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.qemu.address_space import MAX_MEMORY_BYTES, bits_at_boot, check_bootable

@@ -73,7 +73,7 @@ def test_ports_are_published_where_they_were_asked_for():
 
 def test_a_name_cannot_add_options():
     with pytest.raises(ValueError, match="name"):
-        from novacron.orchestration.requests import CreateVm
+        from novacron.orchestration.frame.requests import CreateVm
 
         CreateVm(name="web,process=/bin/sh", image="x")
 

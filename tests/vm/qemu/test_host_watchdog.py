@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from novacron.cluster.fence.heartbeat import boot_time
-from novacron.orchestration.doctor.host_watchdog import check_host_watchdog, is_applicable
+from novacron.orchestration.checks.doctor.host_watchdog import check_host_watchdog, is_applicable
 from novacron.vm.qemu import host_watchdog
 from novacron.vm.qemu.host_watchdog import HostWatchdog, WatchdogDevice
 from novacron.vm.qemu.launcher import Child

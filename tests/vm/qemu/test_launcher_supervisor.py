@@ -15,7 +15,7 @@ import trio
 
 from novacron.cluster.fence.heartbeat import boot_time
 from novacron.config.vm import VmSettings
-from novacron.orchestration.doctor.launcher import check_watchdog_priority
+from novacron.orchestration.checks.doctor.launcher import check_watchdog_priority
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.launcher import PROGRAM, Launch, Launcher

@@ -11,7 +11,7 @@ import pytest
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.requests import EditVm
+from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.storage.requests import AddDisk, ResizeDisk
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu import launcher as launcher_module

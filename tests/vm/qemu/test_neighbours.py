@@ -16,8 +16,8 @@ import trio
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.doctor import confinement
-from novacron.orchestration.doctor.confinement import ConfinementTrial, check_running_vms
+from novacron.orchestration.checks.doctor import confinement
+from novacron.orchestration.checks.doctor.confinement import ConfinementTrial, check_running_vms
 from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.live import hot_plug
 from novacron.vm.qemu import installation

@@ -10,10 +10,11 @@ from typing import Final
 import trio
 
 from novacron.errors import NetworkError, NovaCronError
+from novacron.orchestration.frame.peer_calls import Empty
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.records.pairings import Pairing
+from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.identity.primaries import PRIMARIES
-from novacron.orchestration.peer_calls import Empty
-from novacron.orchestration.peers import Node
 from novacron.orchestration.sites.copies import locks, placement, rules
 from novacron.orchestration.sites.copies.capacity import Capacity
 from novacron.orchestration.sites.copies.holder import Holder, discarded
@@ -27,7 +28,6 @@ from novacron.orchestration.sites.copies.messages import (
 )
 from novacron.orchestration.sites.copies.placement import RoomSurvey
 from novacron.orchestration.sites.copies.records import COPIES, Copy, Policy, copy_key, live_copies
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.parsing.project_names import project_of
 from novacron.vm.errors import VmCapacityError, VmNotFoundError, VmUnavailableError
 from novacron.vm.networks.drivers import driver_of

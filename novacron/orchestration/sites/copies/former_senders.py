@@ -12,13 +12,13 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.identity.primaries import PRIMARIES
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.pairings import Pairing
+from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.sites.copies import succession
 from novacron.orchestration.sites.copies.messages import SUCCESSOR, Departure, Successor
 from novacron.orchestration.sites.copies.records import COPIES, Copy, Ending
 from novacron.orchestration.sites.pairing.messages import MAX_ROOTS
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SiteCaller, Sites
 from novacron.orchestration.sites.pairing.trust import root_hashes
 from novacron.pacing.timeouts import hang_timeout

@@ -14,14 +14,14 @@ import trio
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.database.host_records import Put, Remove
 from novacron.files.stored import Stored
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.controller import Controller
+from novacron.orchestration.frame.records.pairings import PAIRINGS, Pairing
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.sites.copies import retention
 from novacron.orchestration.sites.copies.messages import KeptRound, KeptRounds
 from novacron.orchestration.sites.copies.records import COPIES, Copy
 from novacron.orchestration.sites.copies.storage_limit import StorageLimit
-from novacron.orchestration.sites.pairing.records import PAIRINGS, Pairing
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.site_copies.copy import SiteCopy

@@ -9,9 +9,9 @@ from typing import Final
 import trio
 
 from novacron.errors import NetworkError, NovaCronError
+from novacron.orchestration.frame.peers import UnknownRequestError
+from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.identity.primaries import PRIMARIES
-from novacron.orchestration.peers import UnknownRequestError
 from novacron.orchestration.sites.copies import rules
 from novacron.orchestration.sites.copies.directory import CopyDirectory, holder_lost_error
 from novacron.orchestration.sites.copies.holder import Holder

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from novacron.orchestration.identity.primaries import Primary
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.sites.copies.messages import Sender
 from novacron.orchestration.sites.copies.records import Copy
 

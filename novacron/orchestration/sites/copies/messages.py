@@ -6,9 +6,9 @@ from typing import Annotated, Final
 
 from pydantic import Field, field_validator
 
+from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.frame.requests import FullName, Name
 from novacron.orchestration.networks.requests import CreateNetwork
-from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
-from novacron.orchestration.requests import FullName, Name
 from novacron.orchestration.sites.copies.bounds import (
     MAX_EVERY_SECONDS,
     MAX_KEEP_SECONDS,

@@ -7,14 +7,14 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peer_calls import Empty
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.records.pairings import Pairing
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.peer_calls import Empty
-from novacron.orchestration.peers import Node
 from novacron.orchestration.sites.copies.capacity import NOTHING, Amount, left_by
 from novacron.orchestration.sites.copies.messages import ROOM, Offer, PoolRoom, Room
 from novacron.orchestration.sites.copies.records import Copy
 from novacron.orchestration.sites.copies.rules import grant_hint, granted_pools
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.parsing.project_names import project_of
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.pools import Pools

@@ -13,14 +13,15 @@ from pydantic import ValidationError
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.errors import NovaCronError
 from novacron.observe import Counter
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.availability.replication.blocks import ROUND_ERRORS, describe_failure
+from novacron.orchestration.frame.peer_calls import Empty
+from novacron.orchestration.frame.records.pairings import Pairing
+from novacron.orchestration.frame.records.primaries import PRIMARIES, Primary
+from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.identity.primaries import PRIMARIES, Primary
 from novacron.orchestration.networks.records import NETWORKS
-from novacron.orchestration.peer_calls import Empty
-from novacron.orchestration.projects.records import PROJECTS
-from novacron.orchestration.replication.blocks import ROUND_ERRORS, describe_failure
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.copies import locks, messages, placement, rules
 from novacron.orchestration.sites.copies.directory import CopyDirectory, holder_lost_error
 from novacron.orchestration.sites.copies.former_senders import FormerSenders
@@ -38,7 +39,6 @@ from novacron.orchestration.sites.copies.messages import (
 from novacron.orchestration.sites.copies.placement import RoomSurvey
 from novacron.orchestration.sites.copies.records import COPIES, Copy, Ending, copy_key, live_copies
 from novacron.orchestration.sites.copies.storage_limit import used_bytes
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import SiteCaller, Sites
 from novacron.orchestration.sites.rounds.frames import Channel, RoundInterruptedError
 from novacron.orchestration.sites.rounds.receiver import receive_round, refuse

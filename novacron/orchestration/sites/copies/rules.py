@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
-from novacron.orchestration.identity.primaries import Primary
+from novacron.orchestration.frame.records.pairings import Grants, Pairing
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.sites.copies import succession
 from novacron.orchestration.sites.copies.messages import MAX_TEXT_CHARACTERS, Proposal, Sender
 from novacron.orchestration.sites.copies.records import Copy, StorageUse
-from novacron.orchestration.sites.pairing.records import Grants, Pairing
 from novacron.parsing.project_names import project_of
 from novacron.parsing.text import format_size
 from novacron.record import Record

@@ -9,7 +9,8 @@ from collections.abc import AsyncIterator
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.pairings import Pairing
 from novacron.orchestration.sites.copies.records import (
     COPIES,
     STORAGE_USE,
@@ -18,7 +19,6 @@ from novacron.orchestration.sites.copies.records import (
     live_copies,
 )
 from novacron.orchestration.sites.copies.rules import allowance
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.vm.site_copies.store import CopyStore
 
 

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from novacron.orchestration.identity.primaries import Primary
+from novacron.orchestration.frame.records.pairings import Pairing
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.sites.copies.records import Copy, live_copies
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.trust import root_hashes
 from novacron.units import VmId
 

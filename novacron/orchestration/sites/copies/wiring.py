@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.frame.controller import BackgroundWork
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.nodes.neighbours import Neighbours

@@ -6,25 +6,25 @@ import contextlib
 import time
 from collections.abc import AsyncIterator
 
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.records.pairings import Pairing
+from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.origins import Origin
 from novacron.orchestration.migration.records import ArriveFromSite
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.networks.service import NetworkAdministration
-from novacron.orchestration.peers import Node
 from novacron.orchestration.sites.copies import rules
 from novacron.orchestration.sites.copies.former_senders import FormerSenders
 from novacron.orchestration.sites.copies.records import COPIES, Policy, copy_key
 from novacron.orchestration.sites.migration import offers
 from novacron.orchestration.sites.migration.messages import SiteOffer
 from novacron.orchestration.sites.migration.target_pools import target_pools
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import Sites
 from novacron.orchestration.sites.recovery import adaptation
 from novacron.orchestration.sites.recovery.adaptation import Adapted, Terms

@@ -12,9 +12,9 @@ from typing import Final
 
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
-from novacron.orchestration.controller import UNLIMITED, Controller
+from novacron.orchestration.frame.controller import UNLIMITED, Controller
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.host import Host
-from novacron.orchestration.identity.primaries import Primary
 from novacron.orchestration.migration.records import ArriveFromSite
 from novacron.orchestration.sites.copies import locks
 from novacron.orchestration.sites.copies.directory import CopyDirectory

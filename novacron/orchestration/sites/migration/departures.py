@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 from novacron.cluster.state.errors import StateError
 from novacron.files.stored import new_id
 from novacron.orchestration.backups.network_definitions import definitions_for
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.records.primaries import Handover, Primary
 from novacron.orchestration.host import Host
-from novacron.orchestration.identity.primaries import Handover, Primary
 from novacron.orchestration.migration.messages import LEAVING, WITHDRAW, MigrationRef, OfferResponse
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.records import SiteTarget
@@ -19,7 +20,6 @@ from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.routes import SiteRoute
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.networks.records import NETWORKS
-from novacron.orchestration.peers import Node
 from novacron.orchestration.sites.copies.messages import RoundNotes
 from novacron.orchestration.sites.migration import messages
 from novacron.orchestration.sites.migration.messages import SiteOffer

@@ -6,9 +6,9 @@ from typing import Final
 
 from pydantic import Field
 
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.migration.messages import OfferResponse, Refusal
 from novacron.orchestration.migration.offer import Offer
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.sites.copies.messages import RoundNotes, Text
 from novacron.orchestration.sites.recovery.messages import Maps
 

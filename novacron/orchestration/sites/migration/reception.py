@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peers import encode_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.migration.destination import MigrationDestination
@@ -24,7 +25,6 @@ from novacron.orchestration.migration.messages import (
     WithdrawResponse,
 )
 from novacron.orchestration.migration.preflight import MigrationPreflight
-from novacron.orchestration.peers import encode_error
 from novacron.orchestration.sites.migration import messages
 from novacron.orchestration.sites.migration.admission import (
     Admitted,

@@ -2,7 +2,7 @@
 
 from pydantic import Field
 
-from novacron.orchestration.requests import FullName, OfVm, Reference
+from novacron.orchestration.frame.requests import FullName, OfVm, Reference
 from novacron.orchestration.sites.copies.bounds import MAX_MAPPINGS
 from novacron.orchestration.sites.protection.requests import PoolName
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from novacron.orchestration.frame.records.pairings import Pairing
 from novacron.orchestration.sites.copies import rules
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.recovery import adaptation
 from novacron.orchestration.sites.recovery.adaptation import Terms
 from novacron.vm.devices.registry import writable_disks

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.peers import name_of
+from novacron.orchestration.frame.peers import name_of
+from novacron.orchestration.frame.records.pairings import Grants, Pairing, PartnerTrust
 from novacron.orchestration.sites.pairing import trust as trusting
 from novacron.orchestration.sites.pairing.channel import Locality
 from novacron.orchestration.sites.pairing.connections import Connections
@@ -21,7 +22,6 @@ from novacron.orchestration.sites.pairing.errors import (
     cause_of,
 )
 from novacron.orchestration.sites.pairing.handshake import refuse_shared_ca
-from novacron.orchestration.sites.pairing.records import Grants, Pairing, PartnerTrust
 from novacron.orchestration.sites.pairing.requests import (
     MAX_ADDRESSES,
     AddSite,

@@ -18,8 +18,8 @@ import trio
 from pydantic import ValidationError
 
 from novacron.errors import NetworkError
-from novacron.orchestration import peer_messages
-from novacron.orchestration.peer_calls import PeerMessage
+from novacron.orchestration.frame import peer_messages
+from novacron.orchestration.frame.peer_calls import PeerMessage
 from novacron.orchestration.sites.pairing.errors import SiteUnreachableError
 from novacron.orchestration.sites.pairing.site_peers import MAX_MESSAGE_BYTES, MAX_MESSAGE_VALUES
 from novacron.pacing.rates import Bucket

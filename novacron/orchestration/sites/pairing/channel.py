@@ -18,8 +18,9 @@ from novacron.errors import NovaCronError
 from novacron.network.fragments import Fragments, announced_bytes
 from novacron.network.registry import replaces
 from novacron.network.session import PeerSession, RequestHandler
-from novacron.orchestration.peer_calls import Empty, PeerMessage
-from novacron.orchestration.peers import MAX_SILENT_PINGS
+from novacron.orchestration.frame.peer_calls import Empty, PeerMessage
+from novacron.orchestration.frame.peers import MAX_SILENT_PINGS
+from novacron.orchestration.frame.records.pairings import Pairing
 from novacron.orchestration.sites.pairing import trust as trusting
 from novacron.orchestration.sites.pairing.budget import MAX_WIRE_BYTES, Budget, encode
 from novacron.orchestration.sites.pairing.credentials import Credentials
@@ -43,7 +44,6 @@ from novacron.orchestration.sites.pairing.messages import (
     Report,
     SiteNode,
 )
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.store import PairingStore
 from novacron.orchestration.sites.pairing.trust import ForeignNode
 from novacron.pacing.retry import RetryPolicy

@@ -55,7 +55,7 @@ class SitePairing(Feature["PairingServices"]):
         cluster = self.context.cluster
         if await cluster.load(LOAD_SECONDS) is None:
             return None if cluster.is_starting else True
-        from novacron.orchestration.sites.pairing.records import PAIRINGS
+        from novacron.orchestration.frame.records.pairings import PAIRINGS
 
         if all(one.state != "paired" for one in cluster.view(PAIRINGS).values()):
             return True

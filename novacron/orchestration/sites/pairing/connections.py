@@ -11,11 +11,11 @@ import trio
 
 from novacron.environment.ports import Listener
 from novacron.errors import NetworkError, NovaCronError
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.controller import loop_pass
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.controller import loop_pass
+from novacron.orchestration.frame.records.pairings import PAIRINGS, Pairing
 from novacron.orchestration.sites.pairing.channel import Arrivals, Channel, Locality
 from novacron.orchestration.sites.pairing.listener import SiteListener
-from novacron.orchestration.sites.pairing.records import PAIRINGS, Pairing
 from novacron.pacing.retry import seconds_to_tick
 from novacron.protocol.states import Role
 from novacron.vm.errors import VmUnavailableError

@@ -14,10 +14,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.pairings import PAST_AUTHORITIES, PastAuthorities
 from novacron.orchestration.sites.pairing.errors import SiteRefusedError
 from novacron.orchestration.sites.pairing.messages import MAX_BUNDLES, MAX_ROOTS, Authorities
-from novacron.orchestration.sites.pairing.records import PAST_AUTHORITIES, PastAuthorities
 from novacron.record import Record
 from novacron.security.errors import CertificateError
 from novacron.security.pki import inspection, trust_bundle

@@ -6,7 +6,7 @@ from typing import Final
 
 from novacron.dwcp.errors import TransferRefusedError
 from novacron.errors import NetworkError, NovaCronError, TransientError, missing_of
-from novacron.orchestration.peers import (
+from novacron.orchestration.frame.peers import (
     ERRORS_BY_CODE,
     PeerStartingError,
     PeerStillStartingError,

@@ -7,7 +7,11 @@ from typing import Final
 
 from novacron.dwcp.amst.transfers.byte_streams import SocketSupplier, StreamHandler
 from novacron.dwcp.errors import TransferRefusedError
-from novacron.orchestration.peers import PeerStartingError, RequestHandler, UnknownRequestError
+from novacron.orchestration.frame.peers import (
+    PeerStartingError,
+    RequestHandler,
+    UnknownRequestError,
+)
 from novacron.orchestration.sites.pairing.site_peers import (
     SiteHandler,
     SiteSocketSupplier,

@@ -26,7 +26,8 @@ from pydantic import ValidationError
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network.errors import TlsError
 from novacron.network.tcp_tls import TlsDialer, TlsIncoming, TlsStream
-from novacron.orchestration.peer_calls import PeerMessage
+from novacron.orchestration.frame.peer_calls import PeerMessage
+from novacron.orchestration.frame.records.pairings import Pairing, PartnerTrust
 from novacron.orchestration.sites.pairing import trust as trusting
 from novacron.orchestration.sites.pairing.credentials import Credentials, is_signed_by, sign
 from novacron.orchestration.sites.pairing.errors import (
@@ -42,7 +43,6 @@ from novacron.orchestration.sites.pairing.messages import (
     Greeting,
     Verdict,
 )
-from novacron.orchestration.sites.pairing.records import Pairing, PartnerTrust
 from novacron.orchestration.sites.pairing.store import PairingStore
 from novacron.orchestration.sites.pairing.tokens import SiteToken, hash_secret
 from novacron.orchestration.sites.pairing.trust import ForeignNode

@@ -8,8 +8,8 @@ from typing import Annotated, Final, Literal
 from pydantic import AfterValidator, Field
 
 from novacron.component import JsonObject
-from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
-from novacron.orchestration.sites.pairing.records import Grants
+from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.frame.records.pairings import Grants
 from novacron.orchestration.sites.pairing.site_peers import MAX_WINDOW_BYTES
 
 MAX_ROOTS: Final = 16

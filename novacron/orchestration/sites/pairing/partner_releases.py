@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from novacron.orchestration.peer_calls import Empty, ask_each
+from novacron.orchestration.frame.peer_calls import Empty, ask_each
+from novacron.orchestration.frame.spec_versions import SPEC_VERSION_CALL, SpecVersion
 from novacron.orchestration.sites.pairing.site_peers import SiteCaller, Sites
-from novacron.orchestration.spec_versions import SPEC_VERSION_CALL, SpecVersion
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.versions import SPEC_VERSION
 

@@ -4,7 +4,7 @@ from typing import Annotated, Final
 
 from pydantic import AfterValidator, Field
 
-from novacron.orchestration.requests import FullName, Name, Request
+from novacron.orchestration.frame.requests import FullName, Name, Request
 from novacron.orchestration.sites.pairing.tokens import MAX_TOKEN_CHARS
 from novacron.parsing.address import is_wildcard, join_address, split_address
 from novacron.parsing.project_names import PROJECT_PATTERN

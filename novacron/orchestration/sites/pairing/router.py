@@ -24,9 +24,9 @@ from novacron.dwcp.amst.transfers.messages import OpenLane
 from novacron.dwcp.errors import TransferRefusedError
 from novacron.errors import DwcpError, LimitError, NetworkError, NovaCronError
 from novacron.network.errors import NotServingYetError
+from novacron.orchestration.frame.peer_calls import Empty
+from novacron.orchestration.frame.peers import PeerStartingError, PeerStillStartingError, name_of
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.peer_calls import Empty
-from novacron.orchestration.peers import PeerStartingError, PeerStillStartingError, name_of
 from novacron.orchestration.sites.pairing.channel import Channel
 from novacron.orchestration.sites.pairing.connections import Connections
 from novacron.orchestration.sites.pairing.errors import (

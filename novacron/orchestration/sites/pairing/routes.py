@@ -8,9 +8,9 @@ from typing import Final
 import trio
 
 from novacron.network.session import PeerSession
-from novacron.orchestration.controller import loop_pass
-from novacron.orchestration.peer_calls import ask_each
-from novacron.orchestration.peers import Peers
+from novacron.orchestration.frame.controller import loop_pass
+from novacron.orchestration.frame.peer_calls import ask_each
+from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.sites.pairing.channel import Channel
 from novacron.orchestration.sites.pairing.connections import Connections
 from novacron.orchestration.sites.pairing.errors import unreachable_error

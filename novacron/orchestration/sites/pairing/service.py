@@ -10,14 +10,14 @@ from novacron.component import JsonObject
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream, SocketSupplier, StreamHandler
 from novacron.dwcp.pba.forecasts import Band
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peer_calls import PeerCall, Request, Response
+from novacron.orchestration.frame.peers import TIMEOUT_SECONDS, WINDOW_BYTES, Node, RequestHandler
+from novacron.orchestration.frame.records.pairings import Pairing
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.peer_calls import PeerCall, Request, Response
-from novacron.orchestration.peers import TIMEOUT_SECONDS, WINDOW_BYTES, Node, RequestHandler
 from novacron.orchestration.sites.pairing.connections import Connections
 from novacron.orchestration.sites.pairing.errors import unreachable_error
 from novacron.orchestration.sites.pairing.handlers import EVERY_SITE, SiteHandlers, StreamService
 from novacron.orchestration.sites.pairing.messages import MAX_WAIT_SECONDS, Envelope, StreamOptions
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.router import Router
 from novacron.orchestration.sites.pairing.routes import Routes
 from novacron.orchestration.sites.pairing.site_peers import (

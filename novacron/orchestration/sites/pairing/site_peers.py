@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from novacron.component import JsonObject
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
-from novacron.orchestration.peer_calls import PeerCall, Request, Response
-from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.sites.pairing.records import Grants, Pairing
+from novacron.orchestration.frame.peer_calls import PeerCall, Request, Response
+from novacron.orchestration.frame.peers import Node, Peers
+from novacron.orchestration.frame.records.pairings import Grants, Pairing
 from novacron.record import Record
 from novacron.units import MIB
 

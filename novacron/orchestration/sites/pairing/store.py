@@ -9,9 +9,9 @@ from typing import Final
 import trio
 
 from novacron.errors import SecurityError
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.pairings import PAIRINGS, Pairing, PartnerTrust
 from novacron.orchestration.sites.pairing.errors import revoked_error, unreachable_error
-from novacron.orchestration.sites.pairing.records import PAIRINGS, Pairing, PartnerTrust
 from novacron.orchestration.sites.pairing.trust import root_hashes
 from novacron.pacing.rates import Buckets
 from novacron.security import AuditLog

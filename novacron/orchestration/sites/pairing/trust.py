@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from novacron.files.documents import format_time
+from novacron.orchestration.frame.records.pairings import PartnerTrust
 from novacron.orchestration.sites.pairing.errors import SiteRefusedError
 from novacron.orchestration.sites.pairing.messages import (
     Authorities,
@@ -14,7 +15,6 @@ from novacron.orchestration.sites.pairing.messages import (
     Report,
     printable,
 )
-from novacron.orchestration.sites.pairing.records import PartnerTrust
 from novacron.record import Record
 from novacron.security.errors import CertificateError, RevocationListError, TrustBundleError
 from novacron.security.pki import inspection, lineage, trust_bundle

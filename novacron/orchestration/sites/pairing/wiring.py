@@ -9,8 +9,8 @@ from novacron.config.schema import Settings
 from novacron.dwcp import Dwcp
 from novacron.environment.ports import Listener
 from novacron.network import Network
-from novacron.orchestration.controller import BackgroundWork, Loop
 from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.frame.controller import BackgroundWork, Loop
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.sites.pairing.administration import SiteAdministration
 from novacron.orchestration.sites.pairing.channel import Locality

@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from novacron.orchestration.frame.peer_calls import Empty
+from novacron.orchestration.frame.peers import UnknownRequestError
+from novacron.orchestration.frame.records.pairings import Pairing
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.costs import cost_of_round
-from novacron.orchestration.identity.core import KnownVm
-from novacron.orchestration.peer_calls import Empty
-from novacron.orchestration.peers import UnknownRequestError
+from novacron.orchestration.nodes.vm_history.core import KnownVm
 from novacron.orchestration.sites.copies.messages import (
     CHECK,
     LIST,
@@ -25,7 +26,6 @@ from novacron.orchestration.sites.copies.messages import (
 )
 from novacron.orchestration.sites.copies.records import COPIES, Copy, copy_key, live_copies
 from novacron.orchestration.sites.copies.wiring import CopyServices
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE
 from novacron.orchestration.sites.protection import selection
 from novacron.orchestration.sites.protection.known_vms import KnownVms

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar
 
+from novacron.orchestration.availability.replication.component import VmReplication
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.nodes.component import Nodes
-from novacron.orchestration.replication.component import VmReplication
 from novacron.orchestration.sites.copies.component import SiteCopies
 from novacron.orchestration.storage.component import Storage
 

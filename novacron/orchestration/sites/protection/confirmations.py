@@ -6,9 +6,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.controller import UNLIMITED, Controller
-from novacron.orchestration.peers import UnknownRequestError
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.controller import UNLIMITED, Controller
+from novacron.orchestration.frame.peers import UnknownRequestError
+from novacron.orchestration.frame.records.pairings import PAIRINGS, Pairing
 from novacron.orchestration.sites.copies.inquiries import unchecked
 from novacron.orchestration.sites.copies.messages import (
     CONFIRM,
@@ -17,7 +18,6 @@ from novacron.orchestration.sites.copies.messages import (
     Inquiry,
     OfCopy,
 )
-from novacron.orchestration.sites.pairing.records import PAIRINGS, Pairing
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, Sites
 from novacron.orchestration.sites.protection.sender import Sender
 from novacron.units import VmId

@@ -11,13 +11,14 @@ import trio
 
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.errors import NetworkError, NovaCronError
+from novacron.orchestration.availability.replication.blocks import ROUND_ERRORS
 from novacron.orchestration.backups.network_definitions import definitions_for
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.records.primaries import PRIMARIES, Primary
+from novacron.orchestration.frame.spec_versions import check_spec_supported
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
-from novacron.orchestration.identity.primaries import PRIMARIES, Primary
 from novacron.orchestration.networks.records import NETWORKS
-from novacron.orchestration.peers import Node
-from novacron.orchestration.replication.blocks import ROUND_ERRORS
 from novacron.orchestration.sites.copies.directory import offer_of
 from novacron.orchestration.sites.copies.messages import (
     END,
@@ -40,7 +41,6 @@ from novacron.orchestration.sites.protection.records import (
 )
 from novacron.orchestration.sites.rounds.sender import Progress as Counters
 from novacron.orchestration.sites.rounds.sender import RoundSender, SentRound
-from novacron.orchestration.spec_versions import check_spec_supported
 from novacron.pacing.rates import Bucket
 from novacron.record import Record
 from novacron.units import VmId

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.identity.census import away_vms, take_census
-from novacron.orchestration.identity.core import KnownVm
+from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.nodes.vm_history.census import away_vms, take_census
+from novacron.orchestration.nodes.vm_history.core import KnownVm
 from novacron.record import Record
 from novacron.units import VmId
 from novacron.vm.spec import Vm

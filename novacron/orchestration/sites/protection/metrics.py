@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Final
 
 from novacron.observe import Gauge
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.sites.pairing.site_peers import Sites
 from novacron.orchestration.sites.protection.status import SiteReport

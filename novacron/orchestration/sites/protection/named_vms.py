@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from functools import partial
 
 from novacron.cluster.state.errors import StateUnavailableError
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.controller import WHOLE, Controller
+from novacron.orchestration.frame.controller import WHOLE, Controller
+from novacron.orchestration.frame.records.pairings import PAIRINGS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.identity.census import ARRIVAL_SECONDS, take_census
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
-from novacron.orchestration.sites.pairing.records import PAIRINGS
+from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.nodes.vm_history.census import ARRIVAL_SECONDS, take_census
 from novacron.orchestration.sites.protection import selection
 from novacron.orchestration.sites.protection.records import PROTECTIONS, Protection
 

@@ -4,7 +4,7 @@ from typing import Annotated
 
 from pydantic import Field
 
-from novacron.orchestration.requests import FullName, ManagedBy, Reference, Request
+from novacron.orchestration.frame.requests import FullName, ManagedBy, Reference, Request
 from novacron.orchestration.sites.copies.bounds import (
     MAX_EVERY_SECONDS,
     MAX_KEEP_SECONDS,

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.pairings import PAIRINGS
 from novacron.orchestration.host.hooks import RestoredVm
-from novacron.orchestration.sites.pairing.records import PAIRINGS
 from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of
 from novacron.vm.spec import NO_VM_ID
 

@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage, ask_each
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage, ask_each
 from novacron.orchestration.sites.pairing.errors import cause_of
 from novacron.orchestration.sites.protection.records import PROTECTIONS
 from novacron.orchestration.sites.protection.sender import Sender
@@ -16,7 +16,7 @@ from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.orchestration.identity.core import KnownVm
+    from novacron.orchestration.nodes.vm_history.core import KnownVm
 
 NODE_SECONDS: Final = hang_timeout(5.0)
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import count
 from typing import Final
 
-from novacron.orchestration.identity.core import Census, KnownVm
+from novacron.orchestration.nodes.vm_history.core import Census, KnownVm
 from novacron.orchestration.sites.copies.records import Policy
 from novacron.orchestration.sites.protection.records import Protection, protections_of
 from novacron.orchestration.sites.protection.requests import ProtectVms

@@ -15,15 +15,16 @@ import trio
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.errors import NetworkError, NovaCronError
 from novacron.observe import Counter
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.controller import UNLIMITED, Controller, report_error
+from novacron.orchestration.availability.replication.blocks import ROUND_ERRORS, describe_failure
+from novacron.orchestration.frame.controller import UNLIMITED, Controller, report_error
+from novacron.orchestration.frame.records.pairings import PAIRINGS, Pairing
+from novacron.orchestration.frame.records.primaries import PRIMARIES
+from novacron.orchestration.frame.watches import watch_events
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.identity.primaries import PRIMARIES
-from novacron.orchestration.replication.blocks import ROUND_ERRORS, describe_failure
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.copies.messages import CopyFinding
 from novacron.orchestration.sites.copies.records import copy_key
-from novacron.orchestration.sites.pairing.records import PAIRINGS, Pairing
 from novacron.orchestration.sites.protection.delivery import Delivered, Delivery
 from novacron.orchestration.sites.protection.forecast import smoothed_rate
 from novacron.orchestration.sites.protection.limits import RateLimits
@@ -38,7 +39,6 @@ from novacron.orchestration.sites.protection.records import (
 from novacron.orchestration.sites.protection.turns import Turns
 from novacron.orchestration.sites.rounds.sender import Progress as Counters
 from novacron.orchestration.sites.rounds.sender import RoundDisplacedError
-from novacron.orchestration.watches import watch_events
 from novacron.pacing.rates import Bucket
 from novacron.pacing.retry import backoff_delay
 from novacron.units import MIB, VmId

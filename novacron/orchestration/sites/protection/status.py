@@ -7,15 +7,15 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from novacron.orchestration.frame.records.pairings import Pairing
+from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.identity.core import KnownVm
-from novacron.orchestration.identity.primaries import PRIMARIES
+from novacron.orchestration.nodes.vm_history.core import KnownVm
 from novacron.orchestration.sites.copies import retention, rules, succession
 from novacron.orchestration.sites.copies.directory import holder_lost_error
 from novacron.orchestration.sites.copies.records import COPIES, Copy, copy_key, live_copies
 from novacron.orchestration.sites.copies.storage_limit import used_bytes
 from novacron.orchestration.sites.copies.wiring import CopyServices
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.protection.forecast import forecast
 from novacron.orchestration.sites.protection.known_vms import AwayVm, KnownVms
 from novacron.orchestration.sites.protection.records import (

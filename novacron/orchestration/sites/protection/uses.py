@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.pairings import PAIRINGS
 from novacron.orchestration.host.hooks import HeldSiteCopy
 from novacron.orchestration.sites.copies.records import COPIES, live_copies
-from novacron.orchestration.sites.pairing.records import PAIRINGS
 from novacron.orchestration.sites.protection.records import PROTECTIONS
 from novacron.parsing.project_names import project_of
 

@@ -14,6 +14,7 @@ from typing import Any
 from pydantic import Field
 
 from novacron.files.stored import Stored
+from novacron.orchestration.frame.records.pairings import Grants
 from novacron.orchestration.host.device_limits import with_limits_of
 from novacron.orchestration.host.relations import renamed
 from novacron.orchestration.networks.addresses import addresses_of, parse_mac, why_unusable
@@ -22,7 +23,6 @@ from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.orchestration.projects.core import needs_of
 from novacron.orchestration.sites.copies.records import Policy
-from novacron.orchestration.sites.pairing.records import Grants
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.record import Record
 from novacron.vm.devices.registry import writable_disks

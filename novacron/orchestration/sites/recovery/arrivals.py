@@ -11,9 +11,9 @@ import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.identity.primaries import Primary
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.networks.service import NetworkAdministration
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.copies import locks
 from novacron.orchestration.sites.copies.directory import CopyDirectory
 from novacron.orchestration.sites.copies.records import Copy

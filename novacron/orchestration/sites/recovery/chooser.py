@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from math import inf
 from typing import Literal
 
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.host import Host
-from novacron.orchestration.identity.primaries import Primary
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.copies.records import COPIES, Copy, live_copies
 from novacron.orchestration.sites.pairing.site_peers import Sites
 from novacron.orchestration.sites.recovery import eligibility

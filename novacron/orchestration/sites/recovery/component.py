@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
-from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.migration.component import Migration
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.sites.copies.component import SiteCopies
 from novacron.orchestration.sites.protection.component import SiteProtection
+from novacron.orchestration.storage.images.component import VmImages
 from novacron.orchestration.vms.component import Vms
 from novacron.vm.errors import VmUnavailableError
 
@@ -65,7 +65,7 @@ class SiteRecovery(Feature["RecoveryServices"]):
         cluster = self.context.cluster
         if await cluster.load(LOAD_SECONDS) is None:
             return
-        from novacron.orchestration.sites.pairing.records import PAIRINGS
+        from novacron.orchestration.frame.records.pairings import PAIRINGS
 
         if not cluster.view(PAIRINGS):
             return

@@ -12,7 +12,7 @@ from typing import Final
 from pydantic import Field
 
 from novacron.files.stored import Stored
-from novacron.orchestration.identity.primaries import Handover, Primary
+from novacron.orchestration.frame.records.primaries import Handover, Primary
 
 MAX_GENERATION: Final = 2**52
 SEED_SECONDS: Final = 600.0

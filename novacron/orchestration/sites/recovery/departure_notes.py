@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from novacron.orchestration.backups.schedule_notes import note_on_leaving
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of
 from novacron.orchestration.sites.recovery.primaries import site_name
 from novacron.vm.spec import Vm

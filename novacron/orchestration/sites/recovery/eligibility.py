@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from math import inf
 from typing import Final, Literal
 
-from novacron.orchestration.identity.primaries import Primary
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.sites.copies.records import Copy
 from novacron.orchestration.sites.recovery.messages import Outcome
 from novacron.orchestration.sites.recovery.selection import Selected

@@ -15,13 +15,13 @@ import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NetworkError, NovaCronError
-from novacron.orchestration.controller import UNLIMITED, Controller
-from novacron.orchestration.identity.primaries import Primary
+from novacron.orchestration.frame.controller import UNLIMITED, Controller
+from novacron.orchestration.frame.peer_calls import Empty
+from novacron.orchestration.frame.records.pairings import PAIRINGS
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.migration import messages as migration
-from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.sites.copies import locks, rules
 from novacron.orchestration.sites.copies.records import COPIES, Copy, copy_key
-from novacron.orchestration.sites.pairing.records import PAIRINGS
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SiteCaller, Sites
 from novacron.orchestration.sites.protection.records import PROGRESS
 from novacron.orchestration.sites.recovery import core, messages

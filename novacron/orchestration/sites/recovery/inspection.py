@@ -10,21 +10,21 @@ from typing import Any, Final
 from pydantic import Field
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.records.pairings import Pairing
+from novacron.orchestration.frame.records.primaries import PRIMARIES
+from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.identity.primaries import PRIMARIES
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.networks.requests import CreateNetwork
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.peers import Node
-from novacron.orchestration.projects.records import PROJECTS
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.copies import rules
 from novacron.orchestration.sites.copies.directory import holder_lost_error
 from novacron.orchestration.sites.copies.reception import parse_notes
 from novacron.orchestration.sites.copies.records import Copy, Policy
 from novacron.orchestration.sites.copies.wiring import CopyServices
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.recovery import adaptation
 from novacron.orchestration.sites.recovery.adaptation import Adapted, Former, Terms
 from novacron.orchestration.sites.recovery.messages import Maps, Outcome

@@ -9,18 +9,18 @@ import trio
 from pydantic import Field
 
 from novacron.files.stored import new_id
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.imports.vm_imports import Adapt, VmImports
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.recovery import return_protection
 from novacron.orchestration.sites.recovery.inspection import Inspector, Source
 from novacron.orchestration.sites.recovery.messages import Maps
 from novacron.orchestration.sites.recovery.primaries import Primaries
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Step
 from novacron.orchestration.sites.recovery.verification import Verifier
+from novacron.orchestration.storage.archive_imports import Adapt, VmImports
 from novacron.orchestration.vms.nic_warnings import notes_on_import
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.queue import TaskContext

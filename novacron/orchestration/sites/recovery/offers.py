@@ -6,13 +6,13 @@ import time
 from functools import partial
 from typing import Final
 
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.records.pairings import Pairing
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.host import Host
-from novacron.orchestration.identity.primaries import Primary
-from novacron.orchestration.peers import Node
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.copies import rules
 from novacron.orchestration.sites.copies.records import COPIES, Copy, copy_key
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import SiteCaller, Sites
 from novacron.orchestration.sites.recovery import core, messages
 from novacron.orchestration.sites.recovery.arrivals import Arrivals, Order

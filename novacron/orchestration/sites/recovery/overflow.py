@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.nodes.wiring import NodeServices
-from novacron.orchestration.peers import Node
 from novacron.orchestration.scheduler.candidates import (
     build_fleet,
     host_of,

@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from novacron.cluster.state.errors import StateError, StateUnavailableError
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.identity.primaries import PRIMARIES, Primary
-from novacron.orchestration.sites.pairing.records import PAIRINGS
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.pairings import PAIRINGS
+from novacron.orchestration.frame.records.primaries import PRIMARIES, Primary
 from novacron.orchestration.sites.recovery import core
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from functools import partial
 
 from novacron.files.stored import new_id
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.host import Host
-from novacron.orchestration.identity.primaries import Primary
 from novacron.orchestration.sites.copies.records import Copy
 from novacron.orchestration.sites.recovery import core
 from novacron.orchestration.sites.recovery.arrivals import Arrivals, Order

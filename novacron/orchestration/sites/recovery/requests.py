@@ -4,7 +4,7 @@ from typing import Annotated, Final, Self
 
 from pydantic import Field, model_validator
 
-from novacron.orchestration.requests import FullName, Reference, Request
+from novacron.orchestration.frame.requests import FullName, Reference, Request
 from novacron.orchestration.sites.copies.bounds import MAX_MAPPINGS
 from novacron.orchestration.sites.protection.requests import PoolName
 from novacron.parsing.project_names import PROJECT_PATTERN

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from novacron.orchestration.identity.primaries import PRIMARIES
+from novacron.orchestration.frame.records.pairings import PAIRINGS
+from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.sites.copies.records import COPIES, STORAGE_USE
-from novacron.orchestration.sites.pairing.records import PAIRINGS
 
 
 def without_outdated(saved: Mapping[str, bytes]) -> dict[str, bytes]:

@@ -6,8 +6,8 @@ import hashlib
 import time
 from typing import Final
 
-from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.identity.primaries import Primary
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.sites.copies.bounds import MAX_MAPPINGS
 from novacron.orchestration.sites.copies.records import COPIES, Copy, Ending, Policy, copy_key
 from novacron.orchestration.sites.copies.wiring import CopyServices

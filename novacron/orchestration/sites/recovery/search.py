@@ -13,10 +13,10 @@ from collections.abc import Collection, Mapping
 import trio
 
 from novacron.errors import NetworkError, NovaCronError
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.peers import PeerStartingError
+from novacron.orchestration.frame.peers import PeerStartingError
+from novacron.orchestration.frame.records.pairings import Pairing
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.pairing.errors import cause_of, unreachable_error
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SiteCaller, Sites
 from novacron.orchestration.sites.recovery import hearing
 from novacron.orchestration.sites.recovery.messages import FIND, FoundVms, WantedVms

@@ -18,12 +18,13 @@ import trio
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NetworkError, NovaCronError
 from novacron.files.stored import new_id
-from novacron.orchestration.controller import UNLIMITED, Controller
+from novacron.orchestration.frame.controller import UNLIMITED, Controller
+from novacron.orchestration.frame.records.primaries import PRIMARIES, Handover, Primary
+from novacron.orchestration.frame.requests import OfVm
+from novacron.orchestration.frame.watches import watch_events
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.identity.primaries import PRIMARIES, Handover, Primary
-from novacron.orchestration.requests import OfVm
 from novacron.orchestration.sites.recovery import core, return_protection
 from novacron.orchestration.sites.recovery.adaptation import former_of
 from novacron.orchestration.sites.recovery.hearing import Hearing
@@ -32,7 +33,6 @@ from novacron.orchestration.sites.recovery.primaries import Primaries, is_migrat
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Parent
 from novacron.orchestration.vms.autostart import is_guest_ready
 from novacron.orchestration.vms.wiring import VmServices
-from novacron.orchestration.watches import watch_events
 from novacron.pacing import stalls
 from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.events import Event

@@ -14,10 +14,10 @@ from pydantic import Field
 
 from novacron.errors import NovaCronError
 from novacron.files.stored import Stored
+from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage, Request, Response
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
-from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage, Request, Response
-from novacron.orchestration.peers import Node
 from novacron.orchestration.sites.recovery.requests import TrySiteCopies
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext, Tasks

@@ -11,15 +11,15 @@ import trio
 
 from novacron.errors import NetworkError, NovaCronError
 from novacron.files.stored import new_id
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.frame.peers import Node, PeerStartingError
+from novacron.orchestration.frame.records.pairings import Pairing
+from novacron.orchestration.frame.records.primaries import Handover, Primary
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.identity.census import away_vms
-from novacron.orchestration.identity.primaries import Handover, Primary
 from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
-from novacron.orchestration.peers import Node, PeerStartingError
+from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.nodes.vm_history.census import away_vms
 from novacron.orchestration.sites.copies.messages import LIST, OfCopy
-from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, Sites
 from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of
 from novacron.orchestration.sites.recovery import core, messages

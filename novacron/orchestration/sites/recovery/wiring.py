@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.frame.controller import BackgroundWork
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.images.wiring import ImageServices
 from novacron.orchestration.migration.wiring import MigrationServices
 from novacron.orchestration.networks.wiring import NetworkServices
 from novacron.orchestration.nodes.wiring import NodeServices
@@ -35,6 +34,7 @@ from novacron.orchestration.sites.recovery.switches import Switches
 from novacron.orchestration.sites.recovery.trial_boots import TrialBoots
 from novacron.orchestration.sites.recovery.trials import Trials
 from novacron.orchestration.sites.recovery.verification import Verifier
+from novacron.orchestration.storage.images.wiring import ImageServices
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.units import VmId
 

@@ -14,7 +14,7 @@ import trio
 from bench.processes import free_port
 from novacron.cluster.state.component import StateComponent
 from novacron.network import Network
-from novacron.orchestration.doctor.secrets import check_secrets
+from novacron.orchestration.checks.doctor.secrets import check_secrets
 from novacron.security import Security
 from tests.api import vm_layer
 from tests.api.nodes import Node

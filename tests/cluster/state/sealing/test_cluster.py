@@ -17,8 +17,8 @@ from novacron.cluster.state.voters import process
 from novacron.network.errors import ConnectError
 from novacron.orchestration.backups.host_shutdown import _saved_location
 from novacron.orchestration.backups.records import TARGETS, Target
-from novacron.orchestration.ceph.pools import CEPH_POOLS, CephPool
 from novacron.orchestration.nodes import departures, scrubs
+from novacron.orchestration.storage.ceph.pools import CEPH_POOLS, CephPool
 from novacron.security import Security
 from novacron.security.keys.keyring import Keyring
 from novacron.vm.backups.location import Location

@@ -11,7 +11,7 @@ from novacron.cluster.state.sealing.clear_text import clear_records, files_with_
 from novacron.cluster.state.sealing.keys import ClusterKeys, id_of, seal_with
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.backups.records import TARGETS, Target
-from novacron.orchestration.ceph.pools import CEPH_POOLS, CephPool
+from novacron.orchestration.storage.ceph.pools import CEPH_POOLS, CephPool
 from novacron.security.keys.keyring import Keyring
 from novacron.security.storage import make_directories
 from novacron.vm.backups.location import Location

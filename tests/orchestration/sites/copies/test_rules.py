@@ -7,8 +7,9 @@ import uuid
 import pytest
 from pydantic import ValidationError
 
-from novacron.orchestration.identity.primaries import Primary
-from novacron.orchestration.peers import Node
+from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.frame.records.pairings import Grants, Pairing, PartnerTrust
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.sites.copies import locks, rules, succession
 from novacron.orchestration.sites.copies.capacity import Amount, shortage
 from novacron.orchestration.sites.copies.messages import (
@@ -21,7 +22,6 @@ from novacron.orchestration.sites.copies.messages import (
 )
 from novacron.orchestration.sites.copies.placement import choose_place
 from novacron.orchestration.sites.copies.records import Copy, Ending, Policy, StorageUse
-from novacron.orchestration.sites.pairing.records import Grants, Pairing, PartnerTrust
 from novacron.orchestration.sites.recovery import core
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError
 

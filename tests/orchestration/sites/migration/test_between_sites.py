@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from novacron.orchestration.identity.primaries import PRIMARIES
+from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.migration import messages
 from novacron.orchestration.sites.copies.records import COPIES
 from novacron.orchestration.sites.migration.component import SiteMigration

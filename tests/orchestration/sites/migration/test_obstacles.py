@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from novacron.orchestration.identity.primaries import PRIMARIES
+from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.migration import (
     messages,
     outgoing,

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from novacron.orchestration.frame.records.pairings import Grants, Pairing
 from novacron.orchestration.sites.copies.records import Policy
 from novacron.orchestration.sites.migration.target_pools import target_pools
-from novacron.orchestration.sites.pairing.records import Grants, Pairing
 from novacron.orchestration.sites.recovery.adaptation import Terms, former_of
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.spec import Disk, Vm

@@ -10,8 +10,8 @@ import trio
 from bench.processes import free_port
 from novacron.cli import main as run_command
 from novacron.cluster.trust import component as trust_component
-from novacron.orchestration.doctor.sites import site_checks
-from novacron.orchestration.sites.pairing.records import PAIRINGS, PAST_AUTHORITIES, PartnerTrust
+from novacron.orchestration.checks.doctor.sites import site_checks
+from novacron.orchestration.frame.records.pairings import PAIRINGS, PAST_AUTHORITIES, PartnerTrust
 from novacron.orchestration.sites.pairing.tokens import parse_token
 from tests.api.nodes import Node
 from tests.cluster.trust.rotating import step, trusting

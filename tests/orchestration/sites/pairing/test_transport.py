@@ -17,7 +17,7 @@ from novacron.errors import NovaCronError
 from novacron.network import Network
 from novacron.network.errors import RequestFailedError
 from novacron.network.session import STATUS_UNKNOWN_METHOD
-from novacron.orchestration.peers import UnknownRequestError
+from novacron.orchestration.frame.peers import UnknownRequestError
 from novacron.orchestration.sites.pairing import budget, routes, tickets
 from novacron.orchestration.sites.pairing.errors import SiteRefusedError, SiteUnreachableError
 from novacron.orchestration.sites.pairing.messages import Envelope, SiteNode, StreamOptions

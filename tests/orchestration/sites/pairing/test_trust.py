@@ -19,12 +19,12 @@ from pydantic import ValidationError
 from novacron.cluster.state.store import MAX_VALUE_BYTES
 from novacron.errors import VmInvalidError
 from novacron.log.redaction import TOKEN_PREFIXES
+from novacron.orchestration.frame.records.pairings import Grants, Pairing, PartnerTrust
 from novacron.orchestration.sites.pairing import store
 from novacron.orchestration.sites.pairing import trust as trusting
 from novacron.orchestration.sites.pairing.credentials import is_signed_by, sign
 from novacron.orchestration.sites.pairing.errors import SiteRefusedError
 from novacron.orchestration.sites.pairing.messages import Authorities, Introduction, Report
-from novacron.orchestration.sites.pairing.records import Grants, Pairing, PartnerTrust
 from novacron.orchestration.sites.pairing.requests import EditSite
 from novacron.orchestration.sites.pairing.tokens import SiteToken, parse_token
 from novacron.security.pki.revocations import MAX_CRL_ENTRIES, Revocation, crl_builder

@@ -6,9 +6,9 @@ import pytest
 import trio
 
 from novacron.orchestration.backups.requests import AddBackupTarget
+from tests.orchestration.availability.replication.test_replication import replica
 from tests.orchestration.backups.nodes import back_up, restored
 from tests.orchestration.qemu_host import MIB, boot, shell, state, until
-from tests.orchestration.replication.test_replication import replica
 from tests.orchestration.sites.paired import site_nodes
 from tests.orchestration.sites.protection.test_two_sites import (
     SLOT_BYTES,

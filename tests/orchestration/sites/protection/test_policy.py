@@ -7,7 +7,7 @@ import trio
 import trio.testing
 
 from novacron.api.projects.views import VIEWS
-from novacron.orchestration.identity.core import Census, KnownVm
+from novacron.orchestration.nodes.vm_history.core import Census, KnownVm
 from novacron.orchestration.sites.protection import selection
 from novacron.orchestration.sites.protection.forecast import forecast, smoothed_rate
 from novacron.orchestration.sites.protection.limits import share_of_limit

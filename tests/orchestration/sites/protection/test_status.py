@@ -10,8 +10,8 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.peers import UnknownRequestError
+from novacron.orchestration.frame.peers import UnknownRequestError
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.copies import messages
 from novacron.orchestration.sites.copies.records import COPIES
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE

@@ -12,8 +12,8 @@ import trio
 
 from novacron.cli import main as run_command
 from novacron.errors import NovaCronError, TransientError
+from novacron.orchestration.frame.requests import DeleteVm, StopVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import DeleteVm, StopVm
 from novacron.orchestration.sites.copies import messages
 from novacron.orchestration.sites.copies.directory import offer_of
 from novacron.orchestration.sites.copies.reception import parse_notes

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from novacron.orchestration.frame.records.pairings import Grants
 from novacron.orchestration.networks.firewall_rules import MAX_RULES
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.projects.core import needs_of
 from novacron.orchestration.sites.copies.records import Policy
-from novacron.orchestration.sites.pairing.records import Grants
 from novacron.orchestration.sites.recovery.adaptation import (
     Terms,
     adapt,

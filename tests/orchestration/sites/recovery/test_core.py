@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import pytest
 
-from novacron.orchestration.identity.primaries import Handover, Primary
+from novacron.orchestration.frame.records.primaries import Handover, Primary
 from novacron.orchestration.sites.recovery import core
 from novacron.orchestration.sites.recovery.core import Claim
 

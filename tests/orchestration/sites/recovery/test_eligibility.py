@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from novacron.orchestration.identity.primaries import Primary
+from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.sites.copies.records import Copy, Ending, Policy
 from novacron.orchestration.sites.recovery.eligibility import Knowledge, newest_of_each_vm, sort_out
 from novacron.orchestration.sites.recovery.requests import SiteSelection

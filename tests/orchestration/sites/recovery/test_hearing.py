@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from novacron.config.schema import NetworkSettings
-from novacron.orchestration.peers import MAX_SILENT_PINGS
+from novacron.orchestration.frame.peers import MAX_SILENT_PINGS
 from novacron.orchestration.sites.pairing.routes import ASK_SECONDS, SURVEY_SECONDS
 from novacron.orchestration.sites.pairing.site_peers import SiteStatus
 from novacron.orchestration.sites.recovery.hearing import Hearing

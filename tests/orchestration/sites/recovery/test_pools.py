@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from novacron.files.stored import new_id
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.copies import capacity
 from novacron.orchestration.sites.copies.records import COPIES
 from novacron.orchestration.sites.recovery.component import SiteRecovery

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from novacron.orchestration.identity.primaries import PRIMARIES
+from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.sites.copies.directory import offer_of
 from novacron.orchestration.sites.copies.messages import OFFER, SUCCESSOR, Successor
 from novacron.orchestration.sites.copies.records import COPIES, Policy

@@ -13,11 +13,11 @@ import trio
 
 from guest.build import APPEND, build
 from novacron.errors import NovaCronError
-from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.identity.primaries import PRIMARIES
+from novacron.orchestration.frame.records.primaries import PRIMARIES
+from novacron.orchestration.frame.requests import Execute
 from novacron.orchestration.networks.records import NETWORKS, NICS
-from novacron.orchestration.requests import Execute
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.copies.directory import offer_of
 from novacron.orchestration.sites.copies.messages import OFFER
 from novacron.orchestration.sites.copies.records import COPIES, Policy

@@ -13,15 +13,15 @@ import trio
 import trio.testing
 
 from novacron.files.stored import new_id
-from novacron.orchestration.ceph.requests import AddPool
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.frame.requests import EditVm, OfVm, StopVm
 from novacron.orchestration.host import claims
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.networks.port_settings import PortSettings
-from novacron.orchestration.requests import EditVm, OfVm, StopVm
 from novacron.orchestration.sites.rounds import frames
 from novacron.orchestration.sites.rounds.sender import RoundDisplacedError, RoundSender
+from novacron.orchestration.storage.ceph.requests import AddPool
 from novacron.orchestration.storage.requests import AddDisk
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import writable_disks
@@ -352,7 +352,9 @@ async def test_a_round_waits_for_the_repetition_of_a_replica_round_that_was_abor
         ended.append(await untouched(*arguments))
 
     monkeypatch.setattr(a.replication, "_send_and_record_round", hang_once)
-    monkeypatch.setattr("novacron.orchestration.replication.service.RESTART_POLLS", 1000)
+    monkeypatch.setattr(
+        "novacron.orchestration.availability.replication.service.RESTART_POLLS", 1000
+    )
     vm = await create(a, "db", disk_bytes=MIB, start=False, replicate_seconds=3600)
     await begun.wait()
     await a.replication.pause_for_task(vm.id)

@@ -1,0 +1,1 @@
+"""Keeps VMs running when a host is lost, cut off or drained."""

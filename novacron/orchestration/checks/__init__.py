@@ -1,0 +1,1 @@
+"""Checks of hosts and of the cluster."""

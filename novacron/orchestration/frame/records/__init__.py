@@ -1,0 +1,1 @@
+"""The cluster's records that several wings read."""

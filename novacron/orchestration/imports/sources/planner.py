@@ -1,0 +1,285 @@
+"""Decides what a source's VM becomes here, and finds all that would keep it from running.
+
+Whatever this misses is found only after the VM has stopped at the source.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+from collections import ChainMap, Counter
+from collections.abc import Iterator, MutableMapping, Sequence
+from dataclasses import dataclass, field
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.imports.foreign_imports import ForeignImports
+from novacron.orchestration.imports.requests import ImportOptions
+from novacron.orchestration.imports.sources import firmware
+from novacron.orchestration.imports.sources.losses import kept_tags, real_losses
+from novacron.orchestration.imports.sources.networks import choose_networks, network_of
+from novacron.orchestration.imports.sources.originals import Originals
+from novacron.orchestration.imports.sources.records import Import, Source, origin_of
+from novacron.orchestration.imports.sources.requests import ImportFromSource
+from novacron.orchestration.networks.records import NETWORKS, NICS
+from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.vms.live_copies.overlays import check_pools
+from novacron.parsing.project_names import DEFAULT_PROJECT, in_project, project_of, with_suffix
+from novacron.parsing.text import format_size
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
+from novacron.vm.foreign.model import ForeignVm
+from novacron.vm.sources.driver import Driver
+from novacron.vm.sources.errors import SourceLoginError, SourceUnreachableError
+from novacron.vm.sources.model import Firmware, Inspection, SourceDisk, SourceVm
+from novacron.vm.spec import Vm
+from novacron.vm.storage import allocation
+from novacron.vm.storage.backup_chains import imported_disks
+
+
+@dataclass
+class Plan:
+    """The import of one VM. Without ``needs`` it has a VM, and the disks of that."""
+
+    original: SourceVm
+    origin: str
+    disks: tuple[SourceDisk, ...] = ()
+    firmware_state: Firmware = field(default_factory=Firmware)
+    """As the source has it now, which need not be final."""
+    earlier: Import | None = None
+    foreign: ForeignVm | None = None
+    """With only the NICs that are kept."""
+    vm: Vm | None = None
+    kept: frozenset[str] = frozenset()
+    """The keys of the state files that the source fills; see ``firmware.convert``."""
+    losses: list[str] = field(default_factory=list)
+    needs: list[NovaCronError] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+    @property
+    def what(self) -> str:
+        return f"cannot import {self.original.name}"
+
+    def refuse(self, why: str, remedy: str) -> None:
+        self.needs.append(VmConflictError(self.what, why=why, remedy=remedy))
+
+    @contextlib.contextmanager
+    def noting(self) -> Iterator[None]:
+        """Turn the block's error into a need, unless it concerns the whole source."""
+        try:
+            yield
+        except (SourceUnreachableError, SourceLoginError):
+            raise
+        except NovaCronError as exc:
+            self.needs.append(exc)
+
+
+class Planner:
+    def __init__(
+        self, host: Host, cluster: ClusterRecords, foreign: ForeignImports, originals: Originals
+    ) -> None:
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._power = host.power
+        self._admission = host.admission
+        self._cluster = cluster
+        self._foreign = foreign
+        self._originals = originals
+
+    def outline(self, source: Source, original: SourceVm) -> Plan:
+        """Begin a plan with what a listing tells."""
+        origin = origin_of(source, original)
+        plan = Plan(original, origin, earlier=self._originals.of_origin(origin))
+        if plan.earlier is not None:
+            plan.needs.append(self._originals.conflict(plan.earlier, plan.what))
+            return plan
+        for blocker in original.blockers:
+            plan.needs.append(VmInvalidError(plan.what, why=blocker.why, remedy=blocker.remedy))
+        if original.state in ("paused", "suspended") and not original.blockers:
+            plan.refuse(f"it is {original.state} at {source.name}", "resume it there")
+        return plan
+
+    async def examine(
+        self, source: Source, driver: Driver, id: str, request: ImportFromSource
+    ) -> Plan:
+        """Begin a plan with all that the source can tell and prove while the VM runs there."""
+        inspection = await driver.inspect(id)
+        plan = self.outline(source, inspection.vm)
+        if plan.earlier is not None:
+            return plan
+        plan.disks = inspection.disks
+        if inspection.vm.state == "running" and not request.live:
+            remedy = "stop it there" + ("" if request.trial else ", or import it with --live")
+            plan.refuse(f"it is running at {source.name}", remedy)
+        if inspection.vm.guarded_by and not request.trial:
+            by_hand = (await driver.read_guard(id)).undo_by_hand
+            plan.refuse(
+                "an import that this cluster does not know keeps it from starting",
+                f"if no other cluster is importing it, lift that at {source.name}: {by_hand}",
+            )
+        if not inspection.vm.blockers:
+            with plan.noting():
+                await driver.probe(inspection.disks)
+                await self.read_firmware(driver, plan, inspection)
+        return plan
+
+    async def read_firmware(self, driver: Driver, plan: Plan, inspection: Inspection) -> None:
+        if inspection.has_firmware_state:
+            plan.firmware_state = await driver.read_firmware(inspection.vm.id)
+
+    async def build(self, plans: Sequence[Plan], request: ImportFromSource) -> None:
+        """Give each plan its VM and its losses, unless that fails."""
+        platform = await self._foreign.platform()
+        for plan in plans:
+            if plan.earlier is None and plan.original.foreign is not None:
+                with plan.noting():
+                    await self._build(plan, plan.original.foreign, request, platform)
+
+    async def _build(
+        self, plan: Plan, whole: ForeignVm, request: ImportFromSource, platform: tuple[str, str]
+    ) -> None:
+        project = project_of(request.name) if request.name else request.project or DEFAULT_PROJECT
+        name = request.name
+        if request.trial and not name and whole.name:
+            name = with_suffix(in_project(project, whole.name), "trial")
+        nics = () if request.trial else whole.nics
+        existing = self._cluster.view(NETWORKS)
+        networks, unmapped = choose_networks(nics, request.network_map, project, existing)
+        for lacking in dict.fromkeys(map(network_of, unmapped)):
+            mapping = shlex.quote(f"{lacking}=NETWORK")
+            plan.refuse(
+                f"no network is given for {lacking}",
+                f"add --map-network {mapping}, with `user` or one from `novacron network list`, or `none` to omit the NIC",
+            )
+        # Not validated again: too many NICs get their own error.
+        options = ImportOptions(
+            **request.model_dump(include={"pool", "cpus", "memory_bytes", "project"}), name=name
+        ).model_copy(update={"networks": ",".join(networks.values())})
+        order = tuple(one for one in whole.boot_order if one not in unmapped)
+        foreign = whole._replace(nics=tuple(networks), boot_order=order)
+        vm, omitted = await self._foreign.build_vm(foreign, options, platform)
+        autostart = "always" if plan.original.startup.autostart else vm.autostart
+        settings = {"autostart": autostart, "tags": kept_tags(plan.original)}
+        plan.vm = vm.model_copy(update={"autostart": "never"} if request.trial else settings)
+        plan.foreign = foreign
+        plan.kept = frozenset(await firmware.convert(vm, plan.firmware_state))
+        plan.losses = real_losses(plan.original, omitted, plan.kept, whole.nics)
+        plan.losses += [
+            f"{nic.label} ({network_of(nic)}): it is mapped to no network"
+            for nic in nics
+            if nic not in networks and nic not in unmapped
+        ]
+        plan.warnings += firmware.notes_on_kept(vm, plan.kept)
+
+    async def admit(
+        self, plans: Sequence[Plan], request: ImportFromSource, *, together: bool = True
+    ) -> None:
+        """Check that this node can take the VMs of *plans*, and run them if it must."""
+        await self._cluster.refresh()
+        in_use, under_way = self._holders_of_identities(), self._bytes_left_to_copy()
+        holders, needed_bytes, earlier = ChainMap({}, in_use), under_way.copy(), list[Vm]()
+        runs = request.live or request.trial
+        for plan in plans:
+            if (vm := plan.vm) is None:
+                continue
+            if not together:
+                holders, needed_bytes, earlier = ChainMap({}, in_use), under_way.copy(), []
+            refusals = await self._admission.dry_run(vm, Purpose.IMPORT, runs=runs)
+            plan.needs += refusals.values()
+            with plan.noting():
+                await self._admission.projects.check(vm, plan.what)
+            if runs and earlier and "memory" not in refusals:
+                running = [self._inventory.vms.get(guest.id) for guest in self._power.all_guests()]
+                with plan.noting():
+                    self._admission.capacity.check_free(vm, [*filter(None, running), *earlier])
+            if any(other.name.lower() == vm.name.lower() for other in earlier):
+                plan.refuse(
+                    f"another of these VMs is also named {vm.name}", "import it with --name"
+                )
+            if not request.trial:
+                _check_identity(plan, vm, holders)
+            if "disks" not in refusals:
+                with plan.noting():
+                    check_pools(self._pools, vm)
+                    await self._check_room(plan, vm, needed_bytes, is_copied=not request.trial)
+            earlier.append(vm)
+        if together and len(earlier) > 1:
+            await self._check_shared_quota(plans)
+
+    async def _check_shared_quota(self, plans: Sequence[Plan]) -> None:
+        """Check that the VMs fit their project together, by reserving them for a moment."""
+        async with contextlib.AsyncExitStack() as reserved:
+            for plan in plans:
+                if plan.vm is not None and not plan.needs:
+                    with plan.noting():
+                        reserving = self._admission.projects.reserving(plan.vm, plan.what)
+                        await reserved.enter_async_context(reserving)
+
+    def _holders_of_identities(self) -> dict[str, str]:
+        """Return the names of the cluster's VMs, other than trials, by their MACs and UUIDs."""
+        trials, holders = self._originals.trial_ids(), {}
+        for mac, nic in self._cluster.view(NICS).items():
+            holders[mac] = nic.vm_name
+        own = self._originals.node.id
+        for id, listed in self._cluster.view(VMS).items():
+            if listed.node != own and id not in trials:
+                macs = (nic["mac"] for nic in listed.spec.get("nics", ()))
+                holders |= {
+                    one.lower(): listed.name for one in (listed.spec.get("uuid", ""), *macs)
+                }
+        for vm in self._inventory.vms.values():
+            if vm.id not in trials:
+                holders |= dict.fromkeys(_identities(vm), vm.name)
+        return holders
+
+    def _bytes_left_to_copy(self) -> Counter[str]:
+        """Return, by pool, what the imports that are under way will still take."""
+        left: Counter[str] = Counter()
+        for vm in self._inventory.vms.values():
+            for disk, export in (
+                imported_disks(vm) if vm.importing and not vm.importing.trial else ()
+            ):
+                if not allocation.is_thick(self._pools, disk.pool):
+                    left[disk.pool] += max(0, (export.data_bytes or 0) - export.copied_bytes)
+        return left
+
+    async def _check_room(
+        self, plan: Plan, vm: Vm, needed_bytes: Counter[str], *, is_copied: bool
+    ) -> None:
+        pool, unknown_bytes = self._pools.get(vm.pool), 0
+        if allocation.is_thick(self._pools, pool.name):
+            needed_bytes.update(allocation.by_pool(self._pools, vm.disks))
+        elif is_copied:
+            for disk in plan.disks:
+                needed_bytes[pool.name] += min(disk.allocated_bytes or 0, disk.size_bytes)
+                unknown_bytes += disk.size_bytes if disk.allocated_bytes is None else 0
+        total_bytes = needed_bytes[pool.name]
+        await self._pools.require_space(pool, total_bytes, vm.name, staged=False)
+        try:
+            if unknown_bytes:
+                most_bytes = total_bytes + unknown_bytes
+                await self._pools.require_space(pool, most_bytes, vm.name, staged=False)
+        except VmCapacityError:
+            plan.warnings.append(
+                f"the source does not say how much of {format_size(unknown_bytes)} is in use, and pool {pool.name} has no room for all of it"
+            )
+
+
+def _identities(vm: Vm) -> list[str]:
+    return [one.lower() for one in (vm.uuid, *(nic.mac for nic in vm.nics)) if one]
+
+
+def _check_identity(plan: Plan, vm: Vm, holders: MutableMapping[str, str]) -> None:
+    """Refuse what a file's import would replace, as a guest without its MAC loses its addresses."""
+    taken: dict[str, list[str]] = {}
+    for identity in _identities(vm):
+        if holder := holders.get(identity):
+            kind = "MAC address" if ":" in identity else "UUID"
+            taken.setdefault(holder, []).append(f"{kind} {identity}")
+        holders.setdefault(identity, vm.name)
+    for holder, identities in taken.items():
+        plan.refuse(
+            f"{holder} has its {' and its '.join(identities)}",
+            f"if {holder} is an earlier import of it, delete that first; otherwise change one of the two",
+        )

@@ -1,0 +1,245 @@
+"""Lists the VMs of a source, and plans the import of one or many."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.imports.foreign_imports import describe_plan
+from novacron.orchestration.imports.sources.networks import mapping_of, network_of
+from novacron.orchestration.imports.sources.originals import Originals
+from novacron.orchestration.imports.sources.planner import Plan, Planner
+from novacron.orchestration.imports.sources.registry import SourceRegistry
+from novacron.orchestration.imports.sources.requests import MAX_WAVE_VMS, ImportFromSource
+from novacron.pacing.timeouts import hang_timeout
+from novacron.vm.errors import VmInvalidError, VmNotFoundError
+from novacron.vm.foreign.descriptor import LOST_STATE
+from novacron.vm.sources.model import SourceVm, printable
+
+if TYPE_CHECKING:
+    from novacron import responses
+
+PARALLEL_QUESTIONS: Final = 3
+"""Each takes up to two of the ten sessions that OpenSSH allows on one connection."""
+INSPECTION_SECONDS: Final = 30.0
+"""For a whole listing. The VMs that are left may lack their size, and list their firmware as lost."""
+
+T = TypeVar("T")
+
+
+class Plans:
+    def __init__(
+        self,
+        registry: SourceRegistry,
+        planner: Planner,
+        originals: Originals,
+    ) -> None:
+        self._registry = registry
+        self._planner = planner
+        self._originals = originals
+
+    async def list_vms(self, name: str) -> responses.SourceVmList:
+        source = await self._registry.find(name)
+        async with self._registry.connected(name) as driver:
+            by_id = {vm.id: self._planner.outline(source, vm) for vm in await driver.list_vms()}
+
+            async def inspect(plan: Plan) -> None:
+                with plan.noting():
+                    inspection = await driver.inspect(plan.original.id)
+                    by_id[plan.original.id] = inspected = self._planner.outline(
+                        source, inspection.vm
+                    )
+                    with inspected.noting():
+                        await self._planner.read_firmware(driver, inspected, inspection)
+
+            unclear = [
+                plan
+                for plan in by_id.values()
+                if not plan.needs and (_has_firmware_state(plan) or not plan.original.disk_bytes)
+            ]
+            with trio.move_on_after(hang_timeout(INSPECTION_SECONDS)):
+                await _for_each(sorted(unclear, key=_has_firmware_state, reverse=True), inspect)
+        plans, request = (
+            [*by_id.values()],
+            ImportFromSource(source=source.name, tag="all", live=True),
+        )
+        await self._planner.build(plans, request)
+        await self._planner.admit(plans, request, together=False)
+        return {"source": source.name, "vms": [self._listed(plan) for plan in plans]}
+
+    def _listed(self, plan: Plan) -> responses.SourceVm:
+        original, foreign = plan.original, plan.original.foreign
+        return {
+            "id": original.id,
+            "name": original.name,
+            "state": original.state,
+            "tags": [*original.tags],
+            "start_order": original.start_order,
+            "cpus": foreign.cpus if foreign else 0,
+            "memory_bytes": foreign.memory_bytes if foreign else 0,
+            "disk_bytes": original.disk_bytes,
+            "networks": _networks(original),
+            "not_carried_over": plan.losses,
+            "needs": [] if self.imported_as(plan) else describe_needs(plan),
+            "imported_as": self.imported_as(plan),
+        }
+
+    def imported_as(self, plan: Plan) -> str | None:
+        if plan.earlier is None or plan.earlier.state == "returning":
+            return None
+        return self._originals.current_name(plan.earlier)
+
+    async def make(self, request: ImportFromSource) -> list[Plan]:
+        """Return the plans of the chosen VMs, in their start order. A tag skips imported ones."""
+        _check_options(request)
+        source = await self._registry.find(request.source)
+        plans: dict[str, Plan] = {}
+        async with self._registry.connected(source.name) as driver:
+
+            async def examine(vm: SourceVm) -> None:
+                plans[vm.id] = plan = self._planner.outline(source, vm)
+                if plan.earlier is None:
+                    with plan.noting():
+                        plans[vm.id] = await self._planner.examine(source, driver, vm.id, request)
+                elif request.tag and self.imported_as(plan):
+                    plan.needs.clear()
+
+            chosen = choose(await driver.list_vms(), request)
+            await _for_each(chosen, examine)
+        ordered = [plans[vm.id] for vm in chosen]
+        await self._planner.build(ordered, request)
+        await self._planner.admit(ordered, request)
+        nics = [nic for vm in chosen if vm.foreign for nic in vm.foreign.nics]
+        used = [mapping_of(nic, request.network_map) for nic in nics]
+        ordered[0].warnings += [
+            f"no NIC is on {printable(one.source)}, so its mapping has no effect"
+            for one in request.network_map
+            if one not in used
+        ]
+        return ordered
+
+    async def describe(self, request: ImportFromSource) -> responses.SourceImportPlan:
+        plans = await self.make(request)
+        return {
+            "source": request.source.lower(),
+            "node": self._originals.node.name,
+            "possible": not any(plan.needs for plan in plans),
+            "vms": [self._planned(plan) for plan in plans],
+        }
+
+    def _planned(self, plan: Plan) -> responses.PlannedSourceVm:
+        vm, foreign = plan.vm, plan.foreign
+        shown = describe_plan(vm, foreign, plan.losses) if vm and foreign else None
+        if shown is not None:
+            for disk in shown["disks"]:
+                disk["source"], disk["files"] = printable(disk["source"]), []
+            for nic in shown["nics"]:
+                nic["source"] = printable(nic["source"])
+        return {
+            "id": plan.original.id,
+            "name": plan.original.name,
+            "state": plan.original.state,
+            "networks": _networks(plan.original),
+            "plan": shown,
+            "needs": describe_needs(plan),
+            "warnings": plan.warnings,
+            "imported_as": self.imported_as(plan),
+        }
+
+
+def describe_needs(plan: Plan) -> list[str]:
+    """Return the needs of a plan, without the words that only say that the import fails."""
+    subjects = (plan.what, "cannot import the VM", plan.vm and f"cannot import {plan.vm.name}")
+    lines = (
+        str(need).removeprefix(f"{need.what}: ") if need.what in subjects else str(need)
+        for need in plan.needs
+    )
+    return [*dict.fromkeys(printable(line, 600) for line in lines)]
+
+
+def _check_options(request: ImportFromSource) -> None:
+    what = f"cannot import from {request.source}"
+    if bool(request.vms) == bool(request.tag):
+        raise VmInvalidError(what, why="it needs either VMs or a tag", remedy="give one of the two")
+    if request.name and len(request.vms) != 1:
+        raise VmInvalidError(what, why="a name is for a single VM", remedy="omit --name")
+    if request.live and request.trial:
+        why = "a trial copies nothing, so it cannot be live"
+        raise VmInvalidError(what, why=why, remedy="omit --live or --trial")
+
+
+def start_rank(order: int | None) -> float:
+    return math.inf if order is None else order
+
+
+def choose(vms: Sequence[SourceVm], request: ImportFromSource) -> list[SourceVm]:
+    """Return the VMs that *request* means, by start order, and then as it or the source lists them."""
+    listing = f"see `novacron source list {request.source}`"
+    if request.tag:
+        tag = request.tag.lower()
+        chosen = [vm for vm in vms if any(one.lower() == tag for one in vm.tags)]
+        if not chosen:
+            raise VmNotFoundError(
+                f"source {request.source} has no VM with the tag {printable(tag)}",
+                remedy=listing,
+                missing="vm",
+            )
+        if len(chosen) > MAX_WAVE_VMS:
+            raise VmInvalidError(
+                f"cannot import {len(chosen)} VMs at once",
+                remedy=f"choose at most {MAX_WAVE_VMS}",
+            )
+    else:
+        named = (_find(vms, reference, request.source, listing) for reference in request.vms)
+        chosen = [*{vm.id: vm for vm in named}.values()]
+    return sorted(chosen, key=lambda vm: start_rank(vm.start_order))
+
+
+def _find(vms: Sequence[SourceVm], reference: str, source: str, listing: str) -> SourceVm:
+    found = (
+        [vm for vm in vms if vm.id.lower() == reference.lower()]
+        or [vm for vm in vms if vm.name == reference]
+        or [vm for vm in vms if vm.name.lower() == reference.lower()]
+    )
+    if not found:
+        raise VmNotFoundError(
+            f"source {source} has no VM {printable(reference)}", remedy=listing, missing="vm"
+        )
+    if len(found) > 1:
+        raise VmInvalidError(
+            f"source {source} has {len(found)} VMs named {printable(reference)}",
+            remedy=f"give one's id: {', '.join(vm.id for vm in found[:5])}",
+        )
+    return found[0]
+
+
+def _has_firmware_state(plan: Plan) -> bool:
+    foreign = plan.original.foreign
+    return foreign is not None and any(line in foreign.omitted for line in LOST_STATE.values())
+
+
+def _networks(vm: SourceVm) -> list[str]:
+    return [network_of(nic) for nic in vm.foreign.nics] if vm.foreign else []
+
+
+async def _for_each(items: Sequence[T], ask: Callable[[T], Awaitable[None]]) -> None:
+    """Call *ask* for a few items at a time, and raise the first error by itself."""
+    waiting, errors = iter(items), list[NovaCronError]()
+
+    async def work() -> None:
+        try:
+            for item in waiting:
+                await ask(item)
+        except NovaCronError as exc:
+            errors.append(exc)
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(PARALLEL_QUESTIONS):
+            nursery.start_soon(work)
+    if errors:
+        raise errors[0]

@@ -1,0 +1,325 @@
+"""The task that imports one or many VMs of a source, a few at a time, in their start order.
+
+It keeps no state. After a restart, each VM's own task and record tell how far it has come.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Sequence
+from itertools import groupby
+from typing import TYPE_CHECKING, Final, cast
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.files.stored import Stored, new_id
+from novacron.orchestration.host import Host
+from novacron.orchestration.imports.sources.originals import Originals
+from novacron.orchestration.imports.sources.planner import Plan
+from novacron.orchestration.imports.sources.plans import Plans, describe_needs
+from novacron.orchestration.imports.sources.registry import SourceRegistry
+from novacron.orchestration.imports.sources.requests import ImportFromSource
+from novacron.orchestration.imports.sources.takeovers import TakeTask
+from novacron.orchestration.vms.live_copies.imports import ImportCopies
+from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.parsing.text import format_count
+from novacron.tasks.children import run_child
+from novacron.tasks.queue import Task, TaskContext
+from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.traits import Traits
+from novacron.units import VmId
+from novacron.vm.errors import VmConflictError, VmNotFoundError
+
+if TYPE_CHECKING:
+    from novacron import responses
+
+MAX_LISTED_NEEDS: Final = 5
+
+Progress = Callable[..., None]
+
+
+class WaveVm(Stored):
+    id: VmId
+    """The id that it gets here."""
+    name: str
+    source_id: str
+    source_name: str
+    start_order: int | None = None
+    is_skipped: bool = False
+    """Whether an earlier import has made it the VM :attr:`name`."""
+
+
+class WaveTask(TaskArguments):
+    KIND = "source.import"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
+    request: ImportFromSource
+    vms: tuple[WaveVm, ...]
+
+    @classmethod
+    def audit_facts(cls, task: Task) -> dict[str, list[str]]:
+        return {"ids": [vm["id"] for vm in task.arguments["vms"] if not vm["is_skipped"]]}
+
+
+class Waves:
+    def __init__(
+        self,
+        host: Host,
+        registry: SourceRegistry,
+        plans: Plans,
+        originals: Originals,
+        copies: ImportCopies,
+        provisioner: VmProvisioner,
+    ) -> None:
+        self._inventory = host.inventory
+        self._tasks = host.tasks
+        self._power = host.power
+        self._registry = registry
+        self._plans = plans
+        self._originals = originals
+        self._copies = copies
+        self._provisioner = provisioner
+        host.tasks.register(WaveTask, self._run)
+
+    async def begin(self, request: ImportFromSource, caller: str) -> Task:
+        """Queue an import if all its VMs pass their plans. Raises VmError or StateError."""
+        request = request.model_copy(update={"source": request.source.lower()})
+        plans = await self._plans.make(request)
+        _check_possible(plans, request.source)
+        vms = tuple(
+            WaveVm(
+                id=new_id(),
+                name=plan.vm.name if plan.vm else self._plans.imported_as(plan) or "",
+                source_id=plan.original.id,
+                source_name=plan.original.name,
+                start_order=plan.original.start_order,
+                is_skipped=plan.vm is None,
+            )
+            for plan in plans
+        )
+        arguments = WaveTask(request=request, vms=vms)
+        return await self._tasks.enqueue(arguments, request.source, caller=caller, resumes=True)
+
+    async def _run(self, task: TaskContext, wave: WaveTask) -> None:
+        request = wave.request
+        outcomes = {vm.id: _outcome(vm) for vm in wave.vms}
+        errors: dict[str, NovaCronError] = {}
+        left = {vm.id for vm in wave.vms if not vm.is_skipped}
+        slots, total = trio.Semaphore(request.parallel), len(left)
+
+        async def import_vm(vm: WaveVm, taken: trio.Event) -> None:
+            def report(text: str, done: int = 0, size: int = 0, unit: str = "") -> None:
+                if len(wave.vms) > 1:
+                    text, done, size, unit = f"{vm.name}: {text}", total - len(left), total, "VMs"
+                task.progress(text, done, size, unit)
+
+            outcome = outcomes[vm.id]
+            try:
+                await self._take(task, request, vm, outcome, report)
+                if not request.live and not request.trial:
+                    taken.set()
+                    await self._wait_copied(task, vm, outcome, report)
+            except NovaCronError as exc:
+                errors[vm.id] = exc
+                outcome.update({"state": "failed", "why": str(exc)})
+                outcome["id"] = vm.id if vm.id in self._inventory.vms else None
+            taken.set()
+            left.discard(vm.id)
+            if not left:
+                nursery.cancel_scope.cancel()
+            elif request.live and vm.id not in errors:
+                # Its copy would slow down the boot of the next.
+                with contextlib.suppress(NovaCronError):
+                    await self._copies.wait_copied(vm.id, lambda view: report(_copy_step(view)))
+            slots.release()
+
+        async with trio.open_nursery() as nursery:
+            waiting = [vm for vm in wave.vms if not vm.is_skipped]
+            for _, group in groupby(waiting, key=lambda vm: vm.start_order):
+                begun = []
+                for vm in group:
+                    await slots.acquire()
+                    begun.append(trio.Event())
+                    nursery.start_soon(import_vm, vm, begun[-1])
+                for taken in begun:
+                    await taken.wait()
+        if len(wave.vms) == 1 and errors:
+            raise errors[wave.vms[0].id]
+        result: responses.SourceImportResult = {
+            "source": request.source,
+            "vms": [*outcomes.values()],
+            "failed": [f"{vm.source_name}: {errors[vm.id]}" for vm in wave.vms if vm.id in errors],
+        }
+        await task.commit(result=result)
+
+    async def _take(
+        self,
+        task: TaskContext,
+        request: ImportFromSource,
+        vm: WaveVm,
+        outcome: responses.SourceVmOutcome,
+        report: Progress,
+    ) -> None:
+        """Take a VM over and start it, or pick that up. An error says what became of the original."""
+        take = self._earlier_take(vm.id) if task.task.attempts > 1 else None
+        if take is None and vm.id not in self._inventory.vms:
+            arguments = TakeTask(id=vm.id, source_id=vm.source_id, request=request)
+            take = await self._tasks.enqueue(
+                arguments, vm.name, caller=task.task.caller, holds=[vm.id]
+            )
+        if take is not None:
+            try:
+                ended = await run_child(self._tasks, take, task, report)
+                check_done(ended)
+                result = cast("responses.SourceTakeResult", ended.result)
+                outcome["not_carried_over"] = result["not_carried_over"]
+                outcome["warnings"] = [*result["warnings"]]
+                if result["start"] is not None:
+                    report(f"starting {vm.name}")
+                    await self._wait_started(task, vm, result["start"], outcome)
+            except NovaCronError as exc:
+                report("undoing the import")
+                note = await self._describe_original(task, request, vm)
+                exc.why = "; ".join(filter(None, (exc.why, note)))
+                raise
+        if request.trial:
+            record = self._originals.of_vm(vm.id)
+            outcome["id"], outcome["state"] = vm.id, "trial"
+            outcome["expires_at"] = record.expires_at if record else None
+            return
+        if vm.id not in self._inventory.vms:
+            raise VmNotFoundError(
+                f"{vm.name} was imported, but is no longer on this node",
+                remedy="see `novacron vm list`",
+                missing="vm",
+            )
+        outcome["id"] = vm.id
+        outcome["state"] = "running" if self._power.state(vm.id).has_qemu else "stopped"
+        outcome["warnings"] += await self._read_guard(request.source, vm)
+
+    def _earlier_take(self, vm_id: VmId) -> Task | None:
+        for view in self._tasks.list():
+            if view["kind"] == TakeTask.KIND and vm_id in self._tasks.holds(view["id"]):
+                return self._tasks.matching(view["id"])[0]
+        return None
+
+    async def _wait_started(
+        self, task: TaskContext, vm: WaveVm, start_id: str, outcome: responses.SourceVmOutcome
+    ) -> None:
+        """Delete a VM that has failed to start, if its guest has certainly not run, and raise."""
+        if not self._tasks.has(start_id):
+            return
+        start = await self._tasks.wait_ended(start_id)
+        try:
+            check_done(start)
+        except NovaCronError as exc:
+            current = self._inventory.vms.get(vm.id)
+            origin = current and current.importing
+            if current and origin and start.attempts <= 1 and not self._power.state(vm.id).has_qemu:
+                # Refused in its turn if the guest has run after all.
+                deletion = await self._provisioner.delete(
+                    current, caller=task.task.caller, force=False
+                )
+                await self._tasks.wait_ended(deletion.id)
+            if vm.id not in self._inventory.vms:
+                raise
+            outcome["warnings"].append(f"{vm.name} did not start: {exc}")
+
+    async def _describe_original(
+        self, task: TaskContext, request: ImportFromSource, vm: WaveVm
+    ) -> str:
+        """Wait until a failed import is undone, and say so if it had changed the original."""
+        record = self._originals.of_vm(vm.id)
+        was_changed = task.task.attempts > 1 if record is None else record.startup is not None
+        problem = await self._originals.wait_settled(vm.id)
+        if request.trial or not was_changed:
+            return ""
+        where = f"{vm.source_name} at {request.source}"
+        if problem:
+            return f"{where} is not back as it was yet ({problem}); this is retried, and `novacron source show {request.source}` follows it"
+        return f"{where} is as it was before"
+
+    async def _read_guard(self, source: str, vm: WaveVm) -> list[str]:
+        """Return how the original can still start. Some guards are complete only once it is off."""
+        try:
+            async with self._registry.connected(source) as driver:
+                guard = await driver.read_guard(vm.source_id)
+        except NovaCronError as exc:
+            return [f"cannot check that {vm.source_name} is unable to start at {source}: {exc}"]
+        notes = []
+        if guard.startup.autostart:
+            notes.append(f"{vm.source_name} still starts with its host at {source}; turn that off")
+        if guard.startup.ha:
+            notes.append(f"HA still manages {vm.source_name} at {source}; turn that off")
+        current = self._inventory.vms.get(vm.id)
+        if current is None or current.importing is None:
+            return notes
+        if not guard.prevents_start and not guard.not_enforced:
+            notes.append(
+                f"nothing keeps {vm.source_name} from starting at {source} during the copy"
+            )
+        return [*notes, *guard.not_enforced]
+
+    async def _wait_copied(
+        self, task: TaskContext, vm: WaveVm, outcome: responses.SourceVmOutcome, report: Progress
+    ) -> None:
+        try:
+            await self._copies.wait_copied(
+                vm.id, lambda view: report(_copy_step(view), view["percent"], 100, "percent")
+            )
+        except trio.Cancelled:
+            if task.cancelled and (current := self._inventory.vms.get(vm.id)) and current.importing:
+                with trio.CancelScope(shield=True):
+                    # Refused if the operator has started it meanwhile.
+                    deletion = await self._provisioner.delete(
+                        current, caller=task.task.caller, force=False
+                    )
+                    await self._tasks.wait_ended(deletion.id)
+            raise
+        if problem := await self._originals.wait_settled(vm.id):
+            outcome["warnings"].append(
+                f"{vm.source_name} cannot start at its source yet: {problem}"
+            )
+
+
+def _outcome(vm: WaveVm) -> responses.SourceVmOutcome:
+    return {
+        "source_vm": vm.source_name,
+        "name": vm.name,
+        "id": None,
+        "state": "skipped",
+        "why": f"it has been imported already, as {vm.name}" if vm.is_skipped else "",
+        "not_carried_over": [],
+        "warnings": [],
+        "expires_at": None,
+    }
+
+
+def _copy_step(view: responses.LiveImportView) -> str:
+    return f"waiting: {view['problem']}" if view["problem"] else f"copying disk {view['disks'][0]}"
+
+
+def _check_possible(plans: Sequence[Plan], source: str) -> None:
+    needs = [(plan, line) for plan in plans for line in describe_needs(plan)]
+    if len(needs) == 1 and len(plans) == 1:
+        raise plans[0].needs[0]
+    if needs:
+        lines = [
+            f"{plan.original.name}: {line}" if len(plans) > 1 else line for plan, line in needs
+        ]
+        if len(lines) > MAX_LISTED_NEEDS:
+            lines[MAX_LISTED_NEEDS:] = [f"and {len(lines) - MAX_LISTED_NEEDS} more"]
+        subject = plans[0].original.name if len(plans) == 1 else format_count(len(plans), "VM")
+        raise VmConflictError(
+            f"cannot import {subject} from {source}",
+            why="; ".join(lines),
+            remedy="nothing was changed; --dry-run lists all that is needed",
+        )

@@ -1,0 +1,47 @@
+"""The peer calls of balancing. Earlier releases know none of them."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal
+
+from pydantic import Field, FiniteFloat
+
+from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage
+
+_Amount = Annotated[FiniteFloat, Field(ge=0)]
+
+
+class VmFacts(PeerMessage):
+    """What only its own node knows of a running VM."""
+
+    load: tuple[_Amount, _Amount, _Amount] | None = None
+    """The fields of its predicted load."""
+    left: dict[str, _Amount] = Field(default_factory=dict)
+    """By node id: the seconds since it left that host, in the planner's time."""
+    hold: str = ""
+    """Why automatic balancing leaves it alone; it follows the VM's name in a sentence."""
+    pools: tuple[str, ...] = ()
+    local_disk_bytes: int = 0
+
+
+class NodeFacts(PeerMessage):
+    vms: dict[str, VmFacts] = Field(default_factory=dict)
+    tasks: tuple[str, ...] = ()
+    """The kinds of its unfinished tasks."""
+    shuts_down: bool = False
+
+
+class MoveReference(PeerMessage):
+    """Names a migration in the cluster's record of balancing."""
+
+    task: str
+
+
+class MoveState(PeerMessage):
+    state: Literal["running", "done", "failed", "unknown"]
+    error: str = ""
+
+
+READ_FACTS: Final = PeerCall("balance.read", Empty, NodeFacts)
+START_MOVE: Final = PeerCall("balance.start", MoveReference, Empty)
+READ_MOVE: Final = PeerCall("balance.progress", MoveReference, MoveState)

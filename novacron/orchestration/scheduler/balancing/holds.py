@@ -1,0 +1,83 @@
+"""Says why automatic balancing must leave a VM of this node where it is."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from typing import Final
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use, reader_of
+from novacron.orchestration.migration.records import Migrate
+from novacron.orchestration.scheduler.balancing.records import Balancing
+from novacron.pacing.retry import backoff_delay
+from novacron.placement.moves import AUTOMATIC
+from novacron.vm.spec import Vm
+
+EXEMPT: Final = "is exempt"
+HAS_PCI: Final = "has a PCI device of its host"
+MAX_DOUBLINGS: Final = 5
+"""The pause after a failed migration doubles with each further one, up to this many times."""
+
+
+class Holds:
+    """The reasons at one moment. All follow from stored records, so they outlast a restart."""
+
+    def __init__(self, host: Host, settings: Balancing) -> None:
+        self._host = host
+        self._pause_seconds = settings.real_seconds(AUTOMATIC.pause_seconds)
+        self._failed_at: dict[str, list[float]] = defaultdict(list)
+        for task in host.tasks.list("ended"):
+            if task["kind"] == Migrate.KIND and task["state"] != "done":
+                for id in host.tasks.holds(task["id"]):
+                    self._failed_at[id].append(task["finished_at"] or task["created_at"])
+        related = host.inventory.related.values()
+        self._awaited = {name.lower() for vm in related for name in vm.after}
+
+    def why_held(self, vm: Vm) -> str:
+        """Return the reason, to follow the VM's name in a sentence, or an empty string."""
+        return self._why_bound(vm) or self._why_busy(vm) or self._why_pausing(vm)
+
+    def _why_bound(self, vm: Vm) -> str:
+        if vm.balancing == "exempt":
+            return EXEMPT
+        if vm.pci_devices:
+            return HAS_PCI
+        if vm.published_ports():
+            return "publishes a port on its host's address"
+        if vm.after or not self._awaited.isdisjoint((vm.name.lower(), vm.id)):
+            return "has a start order with another VM of its node"
+        return ""
+
+    def _why_busy(self, vm: Vm) -> str:
+        power, tasks = self._host.power, self._host.tasks
+        guest = power.state(vm.id).guest
+        if guest is None or not power.is_in_use(guest) or guest.state != "running":
+            return "is not running"
+        if kind := tasks.busy(vm.id):
+            return f"is busy with task {kind}"
+        if tasks.pending_rollback(vm.id):
+            return "waits for a task to be rolled back"
+        if any(disk.restoring for disk in vm.disks):
+            return "is still being imported or restored"
+        # A migration would abort a round to another site, which may have run for days.
+        for snapshot in vm.snapshots:
+            if snapshot.temporary:
+                is_round = (reader := reader_of(snapshot.name)) is Use.ROUND
+                return "is being copied to a site" if is_round else f"is read by its {reader.value}"
+        try:
+            power.claims.check(Use.MOVE, vm, vm.name)
+        except NovaCronError:
+            return "is read by its backup"
+        return ""
+
+    def _why_pausing(self, vm: Vm) -> str:
+        now, arrived_at = time.time(), vm.current_generation() / 1000
+        if failures := [at for at in self._failed_at.get(vm.id, ()) if at > arrived_at]:
+            pause_seconds = backoff_delay(
+                min(len(failures), 1 + MAX_DOUBLINGS), self._pause_seconds
+            )
+            if now < max(failures) + pause_seconds:
+                return "has a recent migration that failed or was cancelled"
+        return "has migrated recently" if now < arrived_at + self._pause_seconds else ""

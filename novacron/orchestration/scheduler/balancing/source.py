@@ -1,0 +1,159 @@
+"""A node's part in balancing its own VMs: it reports on them, and starts their migrations."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from typing import Final
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.frame.peer_calls import Empty
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.migration.records import Settle
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.migration.source import MigrationSource
+from novacron.orchestration.nodes.departures import Departures
+from novacron.orchestration.scheduler.balancing.calls import (
+    READ_FACTS,
+    READ_MOVE,
+    START_MOVE,
+    MoveReference,
+    MoveState,
+    NodeFacts,
+    VmFacts,
+)
+from novacron.orchestration.scheduler.balancing.holds import Holds
+from novacron.orchestration.scheduler.balancing.meter import LoadMeter
+from novacron.orchestration.scheduler.balancing.records import (
+    BALANCING,
+    KEY,
+    AutomaticMove,
+    balancing_of,
+)
+from novacron.security import AuditLog
+from novacron.tasks.queue import TASK_IDS
+from novacron.tasks.record import ENDED
+from novacron.vm.errors import VmConflictError
+
+log = logging.getLogger("novacron.orchestration")
+
+CALLER: Final = "balancer"
+"""The caller of automatic migrations, as tasks show it."""
+
+
+class BalancingSource:
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        meter: LoadMeter,
+        migration: MigrationSource,
+        departures: Departures,
+        audit: AuditLog | None,
+    ) -> None:
+        self._host = host
+        self._cluster = context.cluster
+        self._own = context.own
+        self._meter = meter
+        self._migration = migration
+        self._departures = departures
+        self._audit = audit
+        self._starting: set[str] = set()
+        READ_FACTS.serve(context.peers, self.facts)
+        START_MOVE.serve(context.peers, self.start_move)
+        READ_MOVE.serve(context.peers, self.move_state)
+
+    async def facts(self, caller: str, request: Empty) -> NodeFacts:
+        settings, now = balancing_of(self._cluster), time.time()
+        holds, (_, loads) = Holds(self._host, settings), self._meter.report()
+        shared = {pool.name for pool in self._host.pools.all() if pool.shared}
+        vms = {}
+        for vm in self._host.power.running():
+            disks = [disk for disk in vm.disks if disk.kind == "disk"]
+            vms[vm.id] = VmFacts(
+                load=loads.get(vm.id),
+                left={
+                    node: max(0.0, now - at) / settings.real_seconds(1.0)
+                    for node, at in self._meter.left_at(vm).items()
+                },
+                hold=holds.why_held(vm),
+                pools=tuple(sorted({vm.pool, *(disk.pool for disk in disks)})),
+                local_disk_bytes=sum(one.size_bytes for one in disks if one.pool not in shared),
+            )
+        tasks = {task.kind for task in self._host.tasks.unfinished() if task.state not in ENDED}
+        return NodeFacts(
+            vms=vms, tasks=tuple(sorted(tasks)), shuts_down=self._departures.shuts_down
+        )
+
+    async def start_move(self, caller: str, request: MoveReference) -> Empty:
+        """Start the migration that a quorum has on record, once. Raises NovaCronError."""
+        if request.task in self._starting or self._host.tasks.has(request.task):
+            return Empty()
+        self._starting.add(request.task)
+        try:
+            # The caller may have been paused, and lost its turn meanwhile.
+            record, _ = await (await self._cluster.start()).read(BALANCING, KEY)
+            move = record.running_move if record and record.enabled else None
+            order = (caller, request.task, self._own.id)
+            if record is None or move is None or (record.node, move.task, move.source) != order:
+                raise VmConflictError(
+                    "the migration is no longer wanted",
+                    why="automatic balancing was turned off, or another node runs it now",
+                )
+            vm = self._host.inventory.get(move.vm)
+            if why := Holds(self._host, record).why_held(vm):
+                raise VmConflictError(f"{vm.name} {why}")
+            await self._migrate(move)
+        finally:
+            self._starting.discard(request.task)
+        return Empty()
+
+    async def _migrate(self, move: AutomaticMove) -> None:
+        unused = [move.task]
+
+        async def task_id() -> str:
+            # The task inherits this function, and may queue tasks of its own.
+            return unused.pop() if unused else ""
+
+        await self._record_in_audit_log(move, "started")
+        outcome, token = "failure", TASK_IDS.set(task_id)
+        try:
+            await self._migration.migrate(MigrateVm(vm=move.vm, to=move.target), CALLER)
+            outcome = "success"
+        finally:
+            TASK_IDS.reset(token)
+            with contextlib.suppress(NovaCronError):  # The start is on record.
+                await self._record_in_audit_log(move, outcome)
+        log.info("migrating %s to %s: %s", move.name, move.target_name, move.reason)
+        self._host.events.publish(
+            "vm", move.vm, move.name, balanced_to=move.target_name, why=move.reason, task=move.task
+        )
+
+    async def _record_in_audit_log(self, move: AutomaticMove, outcome: str) -> None:
+        if self._audit is not None:
+            details = {"name": move.name, "id": move.vm, "to": move.target_name, "task": move.task}
+            await self._audit.append(
+                "vm.migrate", CALLER, move.name, outcome, details=details | {"why": move.reason}
+            )
+
+    async def move_state(self, caller: str, request: MoveReference) -> MoveState:
+        tasks = self._host.tasks
+        if request.task in self._starting:
+            return MoveState(state="running")
+        if not tasks.has(request.task):
+            return MoveState(state="failed", error="the migration did not start")
+        task = tasks.view(request.task)
+        if task["state"] not in ENDED:
+            return MoveState(state="running")
+        if task["state"] == "done":
+            return MoveState(state="done")
+        error = task["error"]
+        why = ": ".join(filter(None, (error["what"], error["why"]))) if error else task["state"]
+        # After an interrupted hand-over, another task finds out which node has the VM.
+        held = tasks.holds(request.task)
+        is_open = any(
+            id not in self._host.inventory.vms or tasks.busy(id) == Settle.KIND for id in held
+        )
+        return MoveState(state="unknown" if is_open else "failed", error=why)

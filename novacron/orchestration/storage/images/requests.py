@@ -1,0 +1,87 @@
+"""Request models for images and CD-ROM drives."""
+
+from typing import Annotated, Literal
+
+from pydantic import Field
+
+from novacron.orchestration.frame.requests import (
+    DataBytes,
+    FullName,
+    ImageReference,
+    OfVm,
+    Reference,
+    Request,
+    TargetProject,
+)
+from novacron.vm.storage.images.names import CATALOG_NAME
+
+Checksum = Annotated[
+    str | None,
+    Field(
+        min_length=1,
+        max_length=65536,
+        description="SHA-256 or SHA-512 of the file before unpacking, a list that has it, or the list's URL. Overrides `sha256`.",
+    ),
+]
+
+
+class SendImage(Request):
+    """Upload an image."""
+
+    name: FullName | None = Field(
+        None, description="The image's name. Null: derived from the file."
+    )
+    kind: Literal["disk", "iso", "boot"] | None = Field(
+        None, description="Image kind. Null: detected from the content."
+    )
+    file: str = Field("", max_length=255, description="Name of the uploaded file, for display.")
+    sha256: str | None = Field(
+        None, pattern="^[0-9a-fA-F]{64}$", description="SHA-256 that the image must have."
+    )
+    size: int = Field(0, ge=0, lt=2**63, description="Size of the file, in bytes; 0: unknown.")
+    pool: Reference = Field("local", description="Storage pool for the image.")
+    data_bytes: DataBytes = None
+    checksum: Checksum = None
+    project: TargetProject = None
+
+
+class ListImages(Request):
+    kind: Literal["disk", "iso", "boot"] | None = Field(None, description="Filter by image kind.")
+    sha256: str | None = Field(
+        None, pattern="^[0-9a-f]{64}$", description="Filter by image SHA-256."
+    )
+
+
+class OfImage(Request):
+    image: Reference = Field(description="The image's name, id or id prefix.")
+
+
+class OfClusterImage(Request):
+    image: ImageReference = Field(
+        description="The image's name, id or SHA-256; NAME@NODE if the name is ambiguous."
+    )
+
+
+class ImportImage(Request):
+    """An image to download from a web server."""
+
+    url: str = Field(
+        pattern=rf"^https?://.+|^{CATALOG_NAME}$",
+        max_length=4096,
+        description="The image's http:// or https:// URL, or its name in the catalog.",
+    )
+    name: FullName | None = Field(None, description="The image's name. Null: the file's name.")
+    kind: Literal["disk", "iso", "boot"] | None = Field(
+        None, description="Image kind. Null: detected from the content."
+    )
+    sha256: str | None = Field(
+        None, pattern="^[0-9a-fA-F]{64}$", description="SHA-256 that the image must have."
+    )
+    pool: Reference = Field("local", description="Storage pool for the image.")
+    checksum: Checksum = None
+    project: TargetProject = None
+
+
+class ChangeCdrom(OfVm):
+    drive: Reference = Field(description="The drive's name: cdrom, or cdrom2 to cdrom4.")
+    iso: ImageReference | None = Field(None, description="An image of kind iso. Null: eject.")

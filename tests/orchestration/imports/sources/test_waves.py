@@ -1,0 +1,110 @@
+"""Imports of many VMs, and trials."""
+
+import pytest
+
+from novacron.data_directory import DataDirectory
+from novacron.vm.sources.errors import SourceError
+from novacron.vm.sources.libvirt import Libvirt
+from tests.orchestration.imports.sources.admins import (
+    MIB,
+    SLOWLY,
+    admin_at,
+    define,
+    has_autostart,
+    is_guarded,
+)
+from tests.vm.launching import end_processes
+
+pytestmark = pytest.mark.root("runs libvirtd and sshd in namespaces")
+
+
+def states(result):
+    return [(vm["name"], vm["state"]) for vm in result["vms"]]
+
+
+async def test_a_wave_keeps_the_start_order_and_reports_each_vm(root, old, tmp_path, monkeypatch):
+    orders = {"app": None, "cache": 2, "db": 1}
+    ids = {
+        define(old, tmp_path, name, tags=["wave-1"], start_order=order)[0]: name
+        for name, order in orders.items()
+    }
+    define(old, tmp_path, "other")
+    mark, seen = Libvirt.mark, []
+
+    async def note_and_mark(driver, id, disks):
+        seen.append((ids[id], len(admin.host.power.all_guests())))
+        if len(seen) == 2:
+            raise SourceError("injected fault")
+        return await mark(driver, id, disks)
+
+    monkeypatch.setattr(Libvirt, "mark", note_and_mark)
+    async with admin_at(root, old) as admin:
+        result = await admin.result(await admin.begin(tag="Wave-1", live=True, parallel=3))
+        assert seen == [("db", 0), ("cache", 1), ("app", 1)]
+        assert states(result) == [("db", "running"), ("cache", "failed"), ("app", "running")]
+        assert [line.startswith("cache: injected fault") for line in result["failed"]] == [True]
+        again = await admin.result(await admin.begin(tag="wave-1"))
+        assert states(again) == [("db", "skipped"), ("cache", "stopped"), ("app", "skipped")]
+
+
+async def test_a_wave_is_refused_unless_all_its_vms_fit_together(root, old, tmp_path):
+    ids = [define(old, tmp_path, name, autostart=True)[0] for name in ("web", "Web", "db")]
+    async with admin_at(root, old) as admin:
+        assert "also named" in await admin.refused("source.import", "vm.conflict", vms=ids)
+        most = {"live": True, "memory_bytes": 64 * MIB}
+        admin.host.admission.capacity.cpu_limit = 1
+        assert await admin.needs("web", **most) == ""
+        assert "not enough vCPUs for db" in await admin.needs("web", "db", **most)
+        await admin("project.create", name="team", vms=1)
+        assert await admin.needs("web", project="team") == ""
+        assert "quota" in await admin.needs("web", "db", project="team")
+        admin.assert_no_vms()
+    assert all(has_autostart(old, id) for id in ids)
+
+
+async def test_a_wave_copies_a_few_at_a_time_and_survives_a_restart(root, old, tmp_path):
+    disks = {name: define(old, tmp_path, name)[1] for name in ("db", "web")}
+    async with admin_at(root, old) as admin:
+        task = await admin.begin("db", "web", live=True, parallel=1, **SLOWLY)
+        await admin.until(
+            "task.read", lambda now: "db: copying" in now["progress"]["text"], task=task["id"]
+        )
+        assert [vm["name"] for vm in (await admin("vm.list"))["vms"]] == ["db"]
+    async with admin_at(root) as admin:
+        await admin("vm.import.limit", vm="db", limit_bytes_per_second=0)
+        assert states(await admin.result(task)) == [("db", "running"), ("web", "running")]
+        await admin("vm.import.limit", vm="web", limit_bytes_per_second=0)
+        await admin.settled()
+        for name, disk in disks.items():
+            admin.assert_disk(name, disk)
+
+
+async def test_a_trial_has_no_nic_changes_nothing_and_gives_way_to_the_import(root, old, tmp_path):
+    id, _ = define(old, tmp_path, "shop", autostart=True, mac="52:54:00:12:34:56")
+    before = old.virsh("dumpxml", id)
+    async with admin_at(root, old) as admin:
+        outcome = await admin.imported("shop", trial=True)
+        assert (outcome["name"], outcome["state"]) == ("shop-trial", "trial")
+        vm = await admin("vm.read", vm="shop-trial")
+        assert (vm["state"], vm["nics"], vm["live_import"]["copied_bytes"]) == ("running", [], 0)
+        assert (old.virsh("dumpxml", id), has_autostart(old, id)) == (before, True)
+        await admin.refused("source.remove", "vm.conflict")
+        await admin.imported("shop", network_map=[{"source": "NIC 1", "network": "user"}])
+        await admin.settled()
+        assert [vm["name"] for vm in (await admin("vm.list"))["vms"]] == ["shop"]
+
+
+async def test_a_trial_is_discarded_when_it_expires_or_its_host_has_crashed(root, old, tmp_path):
+    id, _ = define(old, tmp_path, "shop")
+    async with admin_at(root, old) as admin:
+        await admin.imported("shop", trial=True, trial_seconds=1)
+        await admin.settled()
+        admin.assert_no_vms()
+        await admin.imported("shop", trial=True)
+    async with admin_at(root) as admin:
+        await admin.until("vm.read", lambda vm: not vm["live_import"]["problem"], vm="shop-trial")
+    end_processes(DataDirectory(root))
+    async with admin_at(root) as admin:
+        await admin.settled()
+        admin.assert_no_vms()
+    assert not is_guarded(old, id)
