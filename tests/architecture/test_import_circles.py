@@ -55,6 +55,24 @@ def test_no_modules_import_each_other_in_a_circle() -> None:
     assert not circle, "move what they share down, or declare a Protocol: " + " -> ".join(circle)
 
 
+@pytest.mark.slow
+def test_no_folders_of_orchestration_import_each_other_in_a_circle() -> None:
+    """A wing's own modules are one folder, and each of its parts is another."""
+    graph = grimp.build_graph("novacron", exclude_type_checking_imports=False, cache_dir=None)
+    folders = {
+        one: one if graph.find_children(one) else one.rpartition(".")[0]
+        for wing in graph.find_children("novacron.orchestration")
+        for one in graph.find_descendants(wing)
+    }
+    imports: dict[str, set[str]] = {folder: set() for folder in folders.values()}
+    for one, folder in folders.items():
+        imported = graph.find_modules_directly_imported_by(one) & folders.keys()
+        imports[folder] |= {folders[other] for other in imported} - {folder}
+    assert "novacron.orchestration.storage" in imports["novacron.orchestration.storage.ceph"]
+    circle = find_circle(imports)
+    assert not circle, "move what they share down, or declare a hook: " + " -> ".join(circle)
+
+
 @pytest.mark.parametrize(
     "statement",
     [
