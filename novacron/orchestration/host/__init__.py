@@ -1,6 +1,8 @@
 """What every feature builds on: this host's records, tasks, pools and running VMs.
 
-Nothing here imports a feature. A call that has to go up to one is declared in ``hooks``.
+Begin with ``power.py``, which starts and stops every VM, ``admission.py``, which decides whether
+one may be here, or ``run_state.py``, which has its states. Nothing here imports a feature: a call
+that has to go up to one is declared in ``hooks.py``.
 """
 
 from __future__ import annotations

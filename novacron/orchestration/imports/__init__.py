@@ -1,5 +1,6 @@
-"""Imports VMs: exports and backups in ``vm_imports``, other hypervisors' in ``foreign_imports``.
+"""Imports the VMs of other hypervisors.
 
-It has no component. ``images`` builds the former and ``sources`` the latter, so that restoring a
-backup neither needs the scheduler nor loads the parsers of other hypervisors.
+Begin with ``foreign_imports.py`` for uploaded files such as an OVA, or with ``sources/`` for a host
+that is reached over SSH. The component in ``sources/`` runs both. NovaCron's own exports come back
+through ``storage/archive_imports.py``.
 """

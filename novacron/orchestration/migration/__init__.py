@@ -1,7 +1,7 @@
-"""Migrates VMs between nodes: ``source`` releases a VM before ``destination`` takes it over.
+"""Migrates VMs between nodes.
 
-On the source, ``outgoing`` runs the task up to the ``handover``, and ``settlement`` what follows it.
-On the destination, ``takeover`` resumes the guest.
-
-Memory travels through :mod:`novacron.dwcp.guest_memory`, disks :mod:`novacron.vm.live.mirroring`.
+Begin with ``outgoing.py``, the task on the source. ``handover.py`` releases the VM there, and
+``settlement.py`` removes or resumes it. ``destination.py`` serves the other end, where
+``takeover.py`` resumes the guest. Memory travels through ``dwcp/guest_memory.py``, and disks
+through ``vm/live/mirroring.py``.
 """

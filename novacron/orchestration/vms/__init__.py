@@ -1,5 +1,6 @@
-"""The VMs on this node.
+"""The VMs on this node: creating, editing, starting, stopping and deleting them.
 
-``service`` handles requests, ``provisioner`` creates and deletes, ``power_commands`` starts and
-stops, and ``agent`` keeps each VM in its desired state.
+Begin with ``service.py``, which handles the requests. ``provisioner.py`` creates what
+``scheduler/`` has planned, and deletes. ``power_commands.py`` starts and stops, and ``agent.py``
+keeps each VM in its desired state.
 """

@@ -1,4 +1,5 @@
 """Moves fail-over VMs off a host that is up, but has lost their storage or their link.
 
-The component ``drains`` runs it. docs/internals/outages.md explains the rules and why they are safe.
+Begin with ``core.py``, which has the rules; docs/internals/outages.md explains why they are safe.
+The component in ``availability/drains/`` runs this package.
 """

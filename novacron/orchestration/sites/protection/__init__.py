@@ -1,1 +1,5 @@
-"""Policy and control of the copies that this site sends to another."""
+"""Decides which VMs this site copies to another, and when.
+
+Begin with ``sender.py``, which schedules the rounds. ``delivery.py`` sends one, and
+``administration.py`` saves the protections.
+"""

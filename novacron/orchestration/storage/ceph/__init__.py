@@ -1,1 +1,4 @@
-"""Ceph pools of the cluster. :mod:`novacron.vm.storage.rbd` is their driver."""
+"""Adds and removes the cluster's Ceph pools. Their driver is in ``vm/storage/rbd/``.
+
+Begin with ``pools.py``.
+"""

@@ -1,1 +1,5 @@
-"""Pools on LVM volume groups. :mod:`novacron.vm.storage.lvm` is their driver."""
+"""Administers and fences the pools on LVM volume groups. Their driver is in ``vm/storage/lvm/``.
+
+Begin with ``additions.py`` and ``pools.py`` for the commands, or with ``fence_core.py`` for the
+rules that keep two hosts from writing to one volume.
+"""
