@@ -70,7 +70,7 @@ class ClusterRecords:
         return self.is_synchronized or not self.is_in_cluster
 
     @overload
-    def view(self, collection: VmCollection[T]) -> Mapping[VmId, T]: ...  # type: ignore[overload-overlap]
+    def view(self, collection: VmCollection[T]) -> Mapping[VmId, T]: ...
     @overload
     def view(self, collection: Collection[T]) -> Mapping[str, T]: ...
     def view(self, collection: Collection[T]) -> Mapping[Any, T]:
