@@ -114,17 +114,26 @@ def third_site_promotes() -> None:
 
 def counted_twice() -> None:
     """A lost node's last report counts, with the VMs that have failed over."""
-    from novacron.api.operations.node_vms import NodeVms
+    from novacron.api.operations.cluster import Cluster
 
-    count = NodeVms.count
+    locate_vms = Cluster._locate_vms
 
-    def as_reported(self: Any, node: str) -> dict[str, int]:
-        if node in self._up:
-            return count(self, node)
-        states = [vm["state"] for vm in self._lists[node]]
-        return {"running": states.count("running"), "all": len(states)}
+    async def with_last_reports(self: Any, asked: Any) -> Any:
+        vms = await locate_vms(self, asked)
+        # Taken from the reports themselves, because the lists of *vms* have no leftovers.
+        lost = {one.node.id: one.vms for one in asked if one.state != "answers"}
+        count = vms.count
 
-    _replace(NodeVms, "count", as_reported)
+        def as_reported(node: str) -> Any:
+            if node not in lost:
+                return count(node)
+            states = [vm["state"] for vm in lost[node]]
+            return {"running": states.count("running"), "all": len(states)}
+
+        vms.count = as_reported
+        return vms
+
+    _replace(Cluster, "_locate_vms", with_last_reports)
 
 
 def repeated_takeover_alert() -> None:
