@@ -7,22 +7,13 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.api.errors import (
-    UnauthenticatedError,
-)
-from novacron.api.operations.operation import (
-    Services,
-)
-from novacron.api.rest.call import (
-    ApiCall,
-)
+from novacron.api.errors import UnauthenticatedError
+from novacron.api.operations.operation import Services
+from novacron.api.rest.call import ApiCall
 from novacron.api.rest.router import Router
 from novacron.api.web.sessions import BrowserSessions
 from novacron.errors import DeniedError
-from novacron.http.asgi import (
-    find_header,
-    is_proxied,
-)
+from novacron.http.asgi import find_header, is_proxied
 from novacron.security import Principal, Role
 from novacron.security.access.policy import decide
 from novacron.security.access.resources import is_member

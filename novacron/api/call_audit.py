@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.api.operations.operation import (
-    Services,
-    audit_action,
-)
+from novacron.api.operations.operation import Services, audit_action
 from novacron.api.rest.call import (
     ApiCall,
     audit_actor,
@@ -20,15 +16,9 @@ from novacron.api.rest.call import (
     audit_user,
 )
 from novacron.errors import NovaCronError
-from novacron.http.asgi import (
-    AsgiApp,
-    Receive,
-)
+from novacron.http.asgi import AsgiApp, Receive
 from novacron.pacing.timeouts import hang_timeout
 from novacron.security.access.token_policy import MEMBER_PREFIX
-
-if TYPE_CHECKING:
-    pass
 
 log = logging.getLogger("novacron.api")
 

@@ -12,15 +12,10 @@ from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.host.costs import (
-    CostlyTask,
-    task_started,
-)
+from novacron.orchestration.host.costs import CostlyTask, task_started
 from novacron.orchestration.nodes.status import HeldImage
 from novacron.orchestration.nodes.wiring import NodeServices
-from novacron.orchestration.scheduler.candidates import (
-    decision_to_json,
-)
+from novacron.orchestration.scheduler.candidates import decision_to_json
 from novacron.orchestration.scheduler.planner import CreatePlanner, FetchPlan
 from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
 from novacron.orchestration.scheduler.service import Ranking, Scheduler

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, NewType
+from typing import NewType
 
 from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.host import Host
@@ -20,17 +20,10 @@ from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.scheduler.baseline import common_model, common_type
 from novacron.orchestration.storage.images.fetcher import ImageFetcher, with_references
 from novacron.tasks.references import pinned
-from novacron.vm.errors import (
-    VmInvalidError,
-    VmNotFoundError,
-    VmUnavailableError,
-)
+from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS
 from novacron.vm.storage.images.names import content_reference
-
-if TYPE_CHECKING:
-    pass
 
 ResolvedRequest = NewType("ResolvedRequest", CreateVm)
 """A request that can be planned. Every release accepts it as an ordinary ``vm.create``."""

@@ -18,9 +18,7 @@ from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.vms.blueprint import apply_edit, needs_restart
 from novacron.orchestration.vms.cpu_model import CpuWarnings, checked_cpu_model
-from novacron.orchestration.vms.device_models import (
-    check_same_models,
-)
+from novacron.orchestration.vms.device_models import check_same_models
 from novacron.orchestration.vms.growth import VmGrowth
 from novacron.orchestration.vms.power_commands import VmPowerCommands
 from novacron.orchestration.vms.protection import check_no_import_writes, check_unprotected
