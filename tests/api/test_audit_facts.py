@@ -6,11 +6,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
+from novacron.files.stored import new_id
+from novacron.orchestration.availability.replication.replicas import CloneReplicaTask
+from novacron.orchestration.storage.archive_imports import Import
+from novacron.tasks.record import TaskArguments
 from tests.api.calling import on_record, until
 from tests.api.nodes import Node, Pair
 from tests.api.projects.teams import add_project, call, token, upload
-from tests.api.vm_layer import create_vm, done, ended
+from tests.api.vm_layer import create_vm, done, ended, parts
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 
 
@@ -49,6 +54,27 @@ async def test_a_relayed_import_that_fails_later_has_its_task_on_record(pair: Pa
     assert task["state"] == "failed"
     for node in (pair.a, pair.b):
         await assert_outcome(node, "vm.create", name="web", task=task["id"])
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [Import(id=new_id(), name="web", received={"pool": "local"}), CloneReplicaTask(id=new_id())],
+    ids=lambda arguments: arguments.KIND,
+)
+async def test_a_cancel_is_recorded_for_a_task_that_an_earlier_release_stored_without_its_vm(
+    node: Node, arguments: TaskArguments
+) -> None:
+    """In release ca96932b, these tasks held nothing."""
+
+    async def run_until_cancelled(*_: object) -> None:
+        await trio.sleep_forever()
+
+    tasks = parts(node).tasks
+    tasks.register(type(arguments), run_until_cancelled)
+    task = await tasks.enqueue(arguments, "web")
+    async with node.client() as client:
+        assert (await client.post(f"/tasks/{task.id}/cancel")).is_success
+    await assert_outcome(node, "task.cancel", task=task.id, id=None, new_id=None)
 
 
 async def test_new_names_and_a_projects_settings_are_recorded(node: Node) -> None:

@@ -109,7 +109,8 @@ class Import(CostlyTask):
 
     @classmethod
     def audit_facts(cls, task: Task) -> dict[str, str]:
-        return {"id": task.holds[0]}
+        # A task of release ca96932b holds nothing.
+        return {"id": task.holds[0]} if task.holds else {}
 
 
 class RemoveImport(UndoStep):

@@ -56,7 +56,8 @@ class CloneReplicaTask(TaskArguments):
 
     @classmethod
     def audit_facts(cls, task: Task) -> dict[str, str]:
-        return {"new_id": task.holds[0]}
+        # A task of release ca96932b holds nothing.
+        return {"new_id": task.holds[0]} if task.holds else {}
 
 
 class RemoveCloneFiles(UndoStep):
