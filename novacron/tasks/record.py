@@ -117,9 +117,8 @@ class Task(Stored):
 
     def reads(self, id: str) -> bool:
         """Return whether the task reads the disks of the VM *id* without holding it."""
-        return (reading := self.traits.reads) is not None and self.arguments.get(
-            reading.id_at
-        ) == id
+        reading = self.traits.reads
+        return reading is not None and self.arguments.get(reading.id_at) == id
 
     def resource(self) -> responses.TaskResource | None:
         """Return what the task makes or works on."""

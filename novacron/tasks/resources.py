@@ -10,10 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from novacron.parsing.project_names import project_of
 from novacron.tasks.kinds import traits_of
 from novacron.tasks.traits import DERIVED_ID, Resource
-from novacron.tasks.visibility import (
-    ORPHANS_SUBJECT,
-    TARGET_SUBJECT,
-)
+from novacron.tasks.visibility import ORPHANS_SUBJECT, TARGET_SUBJECT
 
 if TYPE_CHECKING:
     from novacron import responses

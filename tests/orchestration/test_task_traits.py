@@ -5,7 +5,7 @@ import pytest
 from novacron.orchestration.host import claim_rules
 from novacron.orchestration.vms import views
 from novacron.tasks import kinds
-from novacron.tasks.traits import DERIVED_ID, Resource
+from novacron.tasks.traits import DERIVED_ID, Reading, Resource
 from novacron.tasks.visibility import project_of_task
 
 KINDS = """
@@ -55,6 +55,13 @@ PINNED = {
         backup.attach backup.replace site.step.install site.step.round site.step.stop
     """,
     "has the id in vm.id": "vm.import.foreign",
+    "holds no VM": """
+        backup.attach backup.create backup.delete backup.expire backup.prune backup.remove
+        backup.replace backup.restore_all backup.restore_live backup.unlock cluster.rebalance
+        cluster.scrub cluster.shutdown cluster.test image.fetch image.import ml.train node.drain
+        node.undrain site.promote site.step.round site.switch site.take site.test site.verify
+        source.cancel source.import vm.export vm.fetch vm.forget
+    """,
     "is about: backup": """
         backup.create backup.delete backup.remove backup.verify
     """,
@@ -117,6 +124,9 @@ PINNED = {
         backup.cleanup site.cleanup trash.purge vm.cdrom.change vm.clean_up vm.delete
         vm.disk.remove vm.export.cleanup vm.merge vm.snapshot.delete
     """,
+    "reads as backup the VM in vm": "backup.create",
+    "reads as export the VM in id": "vm.export",
+    "runs after the VM was handed over": "vm.settle",
     "runs although QEMU keeps a view": """
         vm.delete vm.grow vm.restart vm.start vm.stop
     """,
@@ -133,6 +143,7 @@ PINNED = {
         vm.cdrom.change vm.clean_up vm.delete vm.disk.add vm.disk.limit vm.grow vm.merge
         vm.nic.add vm.nic.remove vm.recover vm.restart vm.settle vm.start vm.stop
     """,
+    "sends the VM away": "vm.migrate",
     "shows as creating": """
         vm.clone vm.create vm.import vm.import.foreign
     """,
@@ -155,14 +166,14 @@ PINNED = {
 
 def results_of(kind):
     """Return the names in PINNED that hold for *kind*."""
-    use, resource = (
-        claim_rules.use_of_task(kind),
-        kinds.traits_of(kind).resource or Resource("", "", None),
-    )
+    use = claim_rules.use_of_task(kind)
     traits, holding = kinds.traits_of(kind), kinds.holding_of(kind)
+    resource, reading = traits.resource or Resource("", "", None), traits.reads or Reading("", "")
     purpose = holding.needs_whole_disks
     projects = {project_of_task(kind, subject) for subject in ("web", "shop_web")}
     results = {
+        "holds no VM": traits.holds is None,
+        f"reads as {reading.reader} the VM in {reading.id_at}": reading.reader,
         "takes no slot in the queue": not traits.takes_slot,
         "runs despite a pending rollback": holding.despite_rollback,
         f"claims as {use.value}": use is not claim_rules.Use.CHANGE,
@@ -183,6 +194,8 @@ def results_of(kind):
         "runs on an unfit guest": holding.ends_guest or holding.pools == "none",
         "needs a pause to last": holding.relies_on_pause,
         "hands the VM over": holding.hands_over,
+        "sends the VM away": holding.effect == "send",
+        "runs after the VM was handed over": holding.effect == "settle",
         "is part of a migration": holding.migrates,
         "may lack the VM's files": holding.may_lack_files,
         f"shows as {views._STATE_BY_EFFECT.get(holding.effect)}": holding.effect
