@@ -105,6 +105,12 @@ class Server:
         """Such a *courtesy client* keeps its locks until another client asks for one of them."""
         return "status: courtesy" in (self._client(name) / "info").read_text()
 
+    def has_lease(self, name: str) -> bool:
+        try:
+            return not self.is_lease_over(name)
+        except (ValueError, FileNotFoundError):  # The server has forgotten the client.
+            return False
+
     def held_by(self, name: str, file: Path | str) -> set[str]:
         """What the host *name* has of a *file*: some of "open", "lock" and "deleg"."""
         inode = (self.directory / file).stat().st_ino

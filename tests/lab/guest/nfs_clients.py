@@ -171,5 +171,7 @@ def test_a_dead_hosts_lock_ends_with_its_lease(clients: Clients, delegations: bo
         clients.namespace_of_a.configure("link set eth0 down")
         qemu.callback(clients.namespace_of_a.configure, "link set eth0 up")
         with as_node():
-            assert qcow2.is_in_use(clients.b.path_of(name))
+            # The probe recalls a delegation, and a dead host's returns only when its lease ends.
+            assert qcow2.is_in_use(clients.b.path_of(name)) != delegations
             wait_until(lambda: not qcow2.is_in_use(clients.b.path_of(name)), "the lease's end")
+        assert not clients.server.has_lease("a")
