@@ -92,13 +92,16 @@ class VmPower:
 
     def all_guests(self) -> list[Guest]:
         """Return every supervised QEMU, also those that have only opened a VM's disks."""
-        return [guest for state in self._states.all().values() if (guest := state.guest)]
+        return self._states.guests()
 
     def running(self) -> list[Vm]:
         """Return the VMs that use memory and ports on this host, each at its committed size."""
-        vms, states = self._inventory.vms, self._states.all()
-        ids = (id for id, state in states.items() if id in vms and state.phase is Phase.RUNNING)
-        return [self.at_committed_size(vms[id]) for id in ids]
+        vms = self._inventory.vms
+        return [
+            self.at_committed_size(vms[guest.id])
+            for guest in self.all_guests()
+            if guest.id in vms and self.state(guest.id).phase is Phase.RUNNING
+        ]
 
     def report_waiting(self, id: VmId, why: str) -> None:
         """Show what the automatic start of a VM waits for; empty if it no longer waits."""

@@ -10,6 +10,7 @@ import trio
 
 from novacron.orchestration.host.run_state import RunState
 from novacron.units import VmId
+from novacron.vm.qemu.guest import Guest
 
 Arguments = ParamSpec("Arguments")
 Step = Callable[[RunState], RunState]
@@ -22,14 +23,20 @@ class RunTable:
 
     def __init__(self) -> None:
         self._states: dict[VmId, RunState] = {}
+        self._guests: dict[VmId, Guest] = {}
+        """An index of the states, which outlast their QEMUs and even their VMs."""
         self._changed: dict[VmId, trio.Event] = {}
 
     def get(self, id: VmId) -> RunState:
         return self._states.get(id, _NEVER_RAN)
 
     def all(self) -> dict[VmId, RunState]:
-        """Return a copy of the states. Those with a QEMU are in the order in which they got it."""
+        """Return a copy of the states, also those of VMs that have left this node."""
         return dict(self._states)
+
+    def guests(self) -> list[Guest]:
+        """Return the supervised QEMUs, in the order in which their VMs got them."""
+        return list(self._guests.values())
 
     def apply(
         self,
@@ -43,10 +50,14 @@ class RunTable:
         after = step(before, *arguments, **named)
         if after == before:
             return before
-        if after == _NEVER_RAN or after.guest is not before.guest:
-            self._states.pop(id, None)
-        if after != _NEVER_RAN:
+        if after == _NEVER_RAN:
+            del self._states[id]
+        else:
             self._states[id] = after
+        if after.guest is None:
+            self._guests.pop(id, None)
+        else:
+            self._guests[id] = after.guest
         if (changed := self._changed.pop(id, None)) is not None:
             changed.set()
         return after

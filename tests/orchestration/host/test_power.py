@@ -4,6 +4,7 @@ import contextlib
 import os
 import signal
 import socket
+import sys
 
 import pytest
 import trio
@@ -66,6 +67,33 @@ async def test_a_launch_that_the_watchdog_froze_does_not_block_the_next_start(ho
         [child] = [one for one in await launcher.children() if one.id == vm.id]
         assert child.pid == state(parts, "web")["pid"]
         assert not await kill_stuck_launch(parts.hypervisor.launcher, vm.id)
+
+
+def count_lines(function):
+    """Return how many lines of Python a call of *function* runs."""
+    events, tracer = [], sys.gettrace()
+
+    def trace(frame, event, argument):
+        events.append(event)
+        return trace
+
+    sys.settrace(trace)
+    try:
+        function()
+    finally:
+        sys.settrace(tracer)
+    return events.count("line")
+
+
+async def test_listing_what_runs_costs_no_more_for_each_vm_that_has_left(host):
+    async with host.running() as parts:
+        listings, states = (parts.power.running, parts.power.all_guests), parts.power._states
+        before = [count_lines(listing) for listing in listings]
+        for id in map(str, range(100)):
+            states.apply(id, run_state.launched, object())
+            states.apply(id, run_state.exited, "the guest shut down", 1.0)
+            states.apply(id, run_state.departed)
+        assert [count_lines(listing) for listing in listings] == before
 
 
 async def test_a_start_says_that_the_killed_qemu_still_waits_for_its_storage(host):

@@ -22,13 +22,16 @@ def test_a_vm_of_which_nothing_is_known_takes_no_room():
     assert table.all() == {}
 
 
-def test_vms_are_listed_in_the_order_in_which_they_got_their_qemu():
-    table = RunTable()
+def test_qemus_are_listed_in_the_order_of_their_launch_until_they_exit():
+    table, qemus = RunTable(), {"db": object(), "web": object()}
     table.apply("web", steps.begin_launch)
-    for id in ("db", "web"):
-        table.apply(id, steps.launched, object())
+    for id, qemu in qemus.items():
+        table.apply(id, steps.launched, qemu)
     table.apply("db", steps.restarting)
-    assert list(table.all()) == ["db", "web"]
+    assert table.guests() == [qemus["db"], qemus["web"]]
+    table.apply("db", steps.exited, "killed", 1.0)
+    table.apply("web", steps.departed)
+    assert table.guests() == [qemus["web"]]
 
 
 def test_a_launch_ends_with_the_error_of_its_block():
