@@ -10,11 +10,7 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.migration.files import FileReceiver
 from novacron.orchestration.migration.memory_destination import IncomingMemory
-from novacron.orchestration.migration.messages import (
-    LEAVING,
-    LeavingRequest,
-    PrepareResponse,
-)
+from novacron.orchestration.migration.messages import LEAVING, LeavingRequest, PrepareResponse
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.origins import Origin
 from novacron.pacing import stalls

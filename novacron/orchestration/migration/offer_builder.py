@@ -10,18 +10,10 @@ from novacron.orchestration.host.claim_rules import Use, Verdict, snapshots_met
 from novacron.orchestration.host.inventory import images_of
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.migration.files import files_to_send
-from novacron.orchestration.migration.messages import (
-    OfferResponse,
-)
+from novacron.orchestration.migration.messages import OfferResponse
 from novacron.orchestration.migration.offer import Offer, OfferedCpu
-from novacron.orchestration.migration.routes import (
-    Route,
-    check_arrival_recorded,
-)
-from novacron.vm.devices.registry import (
-    check_state_can_be_saved,
-    migration_blockers,
-)
+from novacron.orchestration.migration.routes import Route, check_arrival_recorded
+from novacron.vm.devices.registry import check_state_can_be_saved, migration_blockers
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live import attached_backup
 from novacron.vm.qemu import command_line, ram_padding

@@ -36,18 +36,13 @@ from novacron.orchestration.migration.mirrors import carry_disk, mirrored_disks,
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.offer_builder import OfferBuilder, send_offer
 from novacron.orchestration.migration.records import Migrate, Stay
-from novacron.orchestration.migration.routes import (
-    Route,
-    Routes,
-)
+from novacron.orchestration.migration.routes import Route, Routes
 from novacron.orchestration.migration.settlement import Settlement
 from novacron.orchestration.migration.shared_storage import SharedStorage
 from novacron.orchestration.storage.wiring import StorageServices
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext
-from novacron.vm.devices.registry import (
-    writable_disks,
-)
+from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import mirroring, overlays

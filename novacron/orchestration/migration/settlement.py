@@ -19,9 +19,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.records import Settle, Stay
-from novacron.orchestration.migration.routes import (
-    Routes,
-)
+from novacron.orchestration.migration.routes import Routes
 from novacron.orchestration.nodes.vm_catalog.pool_records import read_pool_records
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner

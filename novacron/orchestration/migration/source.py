@@ -22,10 +22,7 @@ from novacron.orchestration.migration.offer_builder import OfferBuilder, send_of
 from novacron.orchestration.migration.outgoing import OutgoingMigrations
 from novacron.orchestration.migration.records import Migrate, SiteTarget
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.migration.routes import (
-    Route,
-    Routes,
-)
+from novacron.orchestration.migration.routes import Route, Routes
 from novacron.orchestration.migration.settlement import Settlement
 from novacron.orchestration.migration.shared_storage import SharedStorage
 from novacron.orchestration.storage.wiring import StorageServices

@@ -10,10 +10,7 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
 from novacron.orchestration.migration.incoming import IncomingMigration
-from novacron.orchestration.migration.messages import (
-    LEAVING,
-    LeavingRequest,
-)
+from novacron.orchestration.migration.messages import LEAVING, LeavingRequest
 from novacron.orchestration.migration.mirrors import exports_of, mirrored_disks
 from novacron.orchestration.migration.receipts import MigrationReceipts
 from novacron.vm.devices import state_files

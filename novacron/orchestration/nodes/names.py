@@ -200,7 +200,7 @@ class VmNameRegistry:
                 raise ambiguous_name(name, vms)
 
     async def find_owner(self, reference: str) -> Neighbour | None:
-        """Like :meth:`Neighbours.find_owner`, but a VM is missing only if no node can have it."""
+        """Like :func:`vm_lookup.find_owner`, but a VM is missing only if no node can have it."""
         return await vm_lookup.find_owner(
             self._neighbours,
             reference,

@@ -2,9 +2,7 @@
 
 import pytest
 
-from novacron.orchestration.migration import (
-    incoming,
-)
+from novacron.orchestration.migration import incoming
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.vm.errors import VmCapacityError
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
