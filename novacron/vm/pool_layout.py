@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from novacron.record import Record
 from novacron.vm.errors import VmError
 from novacron.vm.storage.allocation import allocated_bytes
-from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import LOCAL, Pools
+from novacron.vm.storage.pool import LOCAL, Pool
+from novacron.vm.storage.pools import Pools
 
 
 class Part(Record):

@@ -41,7 +41,7 @@ from novacron.vm.backups.manifest import Lineage, Manifest
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError, VmNotFoundError
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL
 
 if TYPE_CHECKING:
     from novacron import responses

@@ -23,7 +23,7 @@ from novacron.vm.spec import Vm
 from novacron.vm.storage.bitmaps import BACKUP_PREFIX
 from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import PoolUnavailableError
+from novacron.vm.storage.pool import PoolUnavailableError
 from novacron.vm.storage.volumes import volumes_of
 
 BUSY_RETRY_SECONDS: Final = 2.0

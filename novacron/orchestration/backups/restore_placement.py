@@ -15,7 +15,7 @@ from novacron.placement.rules import find_shortage, why_unfit
 from novacron.record import Record
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.spec import Vm
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL
 
 
 class Place(Record):

@@ -40,8 +40,8 @@ from novacron.vm.backups.manifest import Lineage
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Nic
-from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import LOCAL, Pools
+from novacron.vm.storage.pool import LOCAL, Pool
+from novacron.vm.storage.pools import Pools
 
 if TYPE_CHECKING:
     from novacron import responses

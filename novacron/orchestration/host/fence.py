@@ -13,8 +13,8 @@ from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.qemu.guards import Guard
 from novacron.vm.storage.drivers import pool_driver
-from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import Pools, PoolUnavailableError
+from novacron.vm.storage.pool import Pool, PoolUnavailableError
+from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import owned_pools
 
 if TYPE_CHECKING:

@@ -15,8 +15,8 @@ from pydantic import Field
 from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.frame.peers import Peers
 from novacron.vm.storage import probes
-from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import Pools, PoolUnavailableError
+from novacron.vm.storage.pool import Pool, PoolUnavailableError
+from novacron.vm.storage.pools import Pools
 
 PROBE_TIMEOUT_SECONDS = 30.0
 

@@ -37,7 +37,8 @@ from novacron.vm.qemu.machine_types import bootable_machine_type
 from novacron.vm.qemu.processes import Process, is_frozen
 from novacron.vm.spec import Vm
 from novacron.vm.storage.backup_chains import imported_disks, restoring_disks
-from novacron.vm.storage.pools import Pools, PoolUnavailableError, pools_of
+from novacron.vm.storage.pool import PoolUnavailableError
+from novacron.vm.storage.pools import Pools, pools_of
 
 log = logging.getLogger("novacron.vm")
 

@@ -13,8 +13,7 @@ from novacron.vm.spec import Disk, Hardware, Image, Snapshot, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.images.names import content_reference
 from novacron.vm.storage.images.store import image_file
-from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL, Pool
 from novacron.vm.storage.transfer import SnapshotFile
 
 

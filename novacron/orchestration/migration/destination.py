@@ -57,8 +57,7 @@ from novacron.vm.spec import Move, Vm
 from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.images.store import image_file
-from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL, Pool
 
 log = logging.getLogger("novacron.vm")
 

@@ -24,8 +24,8 @@ from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage import probes, transfer, volumes
-from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import LOCAL, Pools
+from novacron.vm.storage.pool import LOCAL, Pool
+from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.transfer import SnapshotFile
 
 WITHDRAW_TIMEOUT_SECONDS = 10.0

@@ -58,8 +58,7 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import store
 from novacron.vm.storage.images.file_streams import FileSource, announced_bytes
 from novacron.vm.storage.images.incoming import receive
-from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL, Pool
 from novacron.vm.versions import IDENTITY_SPEC_VERSION, required_version
 
 if TYPE_CHECKING:

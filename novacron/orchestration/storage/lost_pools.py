@@ -31,8 +31,8 @@ from novacron.orchestration.storage.requests import GiveUpPool
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_entry
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.storage.given_up import find_former_directory
-from novacron.vm.storage.pool import GIVEN_UP_RECORD
-from novacron.vm.storage.pools import LOCAL, pools_of
+from novacron.vm.storage.pool import GIVEN_UP_RECORD, LOCAL
+from novacron.vm.storage.pools import pools_of
 
 if TYPE_CHECKING:
     from novacron import responses

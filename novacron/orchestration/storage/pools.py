@@ -21,8 +21,7 @@ from novacron.units import VmId
 from novacron.vm.errors import VmError
 from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.findings import Finding
-from novacron.vm.storage.pool import GIVEN_UP_RECORD, Pool
-from novacron.vm.storage.pools import LOCAL, PoolUnavailableError
+from novacron.vm.storage.pool import GIVEN_UP_RECORD, LOCAL, Pool, PoolUnavailableError
 
 if TYPE_CHECKING:
     from novacron import responses

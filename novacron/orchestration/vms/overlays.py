@@ -32,7 +32,7 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import PoolUnavailableError
+from novacron.vm.storage.pool import PoolUnavailableError
 from novacron.vm.storage.volumes import Volume, new_name, owned_pools, volumes_of
 
 log = logging.getLogger("novacron.vms")

@@ -23,10 +23,11 @@ from novacron.parsing.text import format_size
 from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import pool_identity
-from novacron.vm.storage.pool import LOCAL as LOCAL
 from novacron.vm.storage.pool import (
+    LOCAL,
     Pool,
     PoolStatus,
+    PoolUnavailableError,
     Space,
     copy_error,
     ensure_writable_pool_directories,
@@ -36,7 +37,6 @@ from novacron.vm.storage.pool import (
     read_pool_disk_space,
     read_pool_write_fault,
 )
-from novacron.vm.storage.pool import PoolUnavailableError as PoolUnavailableError
 from novacron.vm.storage.pool_identity import KnownPool, KnownPools
 from novacron.vm.storage.pool_presence import PoolEvidence, PoolPresence
 from novacron.vm.storage.pool_threads import PoolThreads

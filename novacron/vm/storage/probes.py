@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 import trio
 
 from novacron.durable import fsync_directory
-from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import Pools, PoolUnavailableError
+from novacron.vm.storage.pool import Pool, PoolUnavailableError
+from novacron.vm.storage.pools import Pools
 
 NAME_PATTERN = r"^[0-9a-z-]{0,64}\.[0-9a-f]{16}$"
 

@@ -14,7 +14,7 @@ from novacron.orchestration.storage.requests import (
 )
 from novacron.vm.devices.registry import cdrom_drives
 from novacron.vm.errors import VmConflictError
-from novacron.vm.storage.pools import PoolUnavailableError
+from novacron.vm.storage.pool import PoolUnavailableError
 from tests.orchestration.backups.nodes import back_up
 from tests.orchestration.disk_contents import move
 from tests.orchestration.qemu_host import MIB, create, disk_path, do

@@ -18,7 +18,7 @@ from novacron.orchestration.storage.requests import (
     TakeSnapshot,
 )
 from novacron.vm.errors import VmConflictError, VmError
-from novacron.vm.storage.pools import PoolUnavailableError
+from novacron.vm.storage.pool import PoolUnavailableError
 from novacron.vm.storage.rbd import server
 from novacron.vm.storage.rbd.saved_pools import initialize_pool
 from novacron.vm.storage.rbd.settings import parse_settings

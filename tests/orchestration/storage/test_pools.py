@@ -15,8 +15,8 @@ from novacron.tasks.record import Task
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage import qemu_img
 from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pool import PoolUnavailableError
 from novacron.vm.storage.pool_identity import create_identity
-from novacron.vm.storage.pools import PoolUnavailableError
 from tests.orchestration.qemu_host import bring, create, failure
 from tests.vm.disk_files import raw_disk
 

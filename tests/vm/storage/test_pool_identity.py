@@ -10,8 +10,9 @@ from novacron.vm.errors import VmInvalidError
 from novacron.vm.storage import mounts, probes
 from novacron.vm.storage.images import inspection
 from novacron.vm.storage.images.store import inspect
+from novacron.vm.storage.pool import PoolUnavailableError
 from novacron.vm.storage.pool_identity import PoolMismatchError, create_identity, read_identity
-from novacron.vm.storage.pools import Pools, PoolUnavailableError
+from novacron.vm.storage.pools import Pools
 from tests.vm.disk_files import qcow2_disk, ready_pools, settings
 
 

@@ -29,7 +29,7 @@ from novacron.tasks.children import run_child
 from novacron.tasks.queue import TaskContext
 from novacron.vm.devices.registry import required_images
 from novacron.vm.spec import Vm
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL
 from novacron.vm.storage.volumes import owned_pools
 
 if TYPE_CHECKING:

@@ -53,7 +53,7 @@ from novacron.vm.storage import replica_files, transfer, volumes
 from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.images.names import content_reference
 from novacron.vm.storage.images.store import image_file
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 
 log = logging.getLogger("novacron.replication")

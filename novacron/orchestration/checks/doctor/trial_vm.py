@@ -35,7 +35,8 @@ from novacron.vm.qemu.qmp import QmpMonitor
 from novacron.vm.spec import Disk, Nic, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import LOCAL, Pools
+from novacron.vm.storage.pool import LOCAL
+from novacron.vm.storage.pools import Pools
 
 NAME: Final = "novacron-doctor"
 MEMORY_BYTES: Final = 32 * MIB

@@ -19,7 +19,7 @@ from novacron.orchestration.checks.selftest.results import Check, CheckError, Le
 from novacron.orchestration.checks.selftest.run import Run
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.record import Record
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL
 
 if TYPE_CHECKING:
     from novacron import responses

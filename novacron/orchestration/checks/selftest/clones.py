@@ -16,7 +16,7 @@ from novacron.orchestration.nodes.status import HostStatus
 from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.project_names import with_project
 from novacron.vm.errors import VmConflictError, VmError
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL
 
 if TYPE_CHECKING:
     from novacron import responses

@@ -25,7 +25,7 @@ from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError
 from novacron.vm.networks.drivers import USER_NETWORK
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL
 
 GUEST_VERSION: Final = 1
 READY_LINE: Final = "NovaCron guest ready"

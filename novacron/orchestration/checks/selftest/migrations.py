@@ -29,7 +29,7 @@ from novacron.orchestration.checks.selftest.run import Run
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.text import format_size
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL
 
 if TYPE_CHECKING:
     from novacron import responses

@@ -19,7 +19,7 @@ from novacron.orchestration.checks.selftest.run import Run, listed
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.storage.component import Storage
 from novacron.units import MIB
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL
 
 if TYPE_CHECKING:
     from novacron import responses

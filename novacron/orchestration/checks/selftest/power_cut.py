@@ -22,7 +22,7 @@ from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.project_names import project_of
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL
 
 if TYPE_CHECKING:
     from novacron import responses

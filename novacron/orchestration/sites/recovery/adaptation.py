@@ -30,7 +30,7 @@ from novacron.vm.errors import ProjectRuleError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK, driver_of
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.spec import Firewall, Nic, Vm
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL
 
 
 class Former(Stored):

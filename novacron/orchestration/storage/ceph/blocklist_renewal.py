@@ -8,7 +8,8 @@ from typing import Final
 from novacron.orchestration.frame.controller import UNLIMITED, Controller
 from novacron.orchestration.frame.watches import watch_signal
 from novacron.pacing.retry import RetryPolicy
-from novacron.vm.storage.pools import Pools, PoolUnavailableError
+from novacron.vm.storage.pool import PoolUnavailableError
+from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.rbd.blocklist import Blocklist
 from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
 

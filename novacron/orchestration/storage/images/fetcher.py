@@ -31,7 +31,7 @@ from novacron.vm.storage.images import extents, file_streams
 from novacron.vm.storage.images.file_streams import PeerFile
 from novacron.vm.storage.images.names import content_reference, is_catalog_name, stored_name
 from novacron.vm.storage.images.store import image_file
-from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.pool import LOCAL
 
 MAX_UNOPENED_STREAMS: Final = 64
 

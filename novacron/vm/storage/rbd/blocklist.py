@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from novacron.record import Record
-from novacron.vm.storage.pools import PoolUnavailableError
+from novacron.vm.storage.pool import PoolUnavailableError
 from novacron.vm.storage.rbd.server import RbdServer
 
 log = logging.getLogger("novacron.vm")

@@ -18,7 +18,7 @@ import trio
 
 from novacron.system.memory_file import MemoryFile
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
-from novacron.vm.storage.pools import PoolUnavailableError
+from novacron.vm.storage.pool import PoolUnavailableError
 from novacron.vm.storage.rbd import worker
 from novacron.vm.storage.rbd.settings import CephSettings
 

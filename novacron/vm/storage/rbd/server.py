@@ -21,8 +21,7 @@ import trio
 from novacron.pacing import stalls
 from novacron.vm.errors import VmError
 from novacron.vm.storage import qemu_img
-from novacron.vm.storage.pool import Capabilities, Pool
-from novacron.vm.storage.pools import PoolUnavailableError
+from novacron.vm.storage.pool import Capabilities, Pool, PoolUnavailableError
 from novacron.vm.storage.qemu_img import Progress
 from novacron.vm.storage.rbd.client import INSTALL_HINT, CephClient, full_error, unreachable_error
 from novacron.vm.storage.rbd.index import Entry, Index, new_image_name

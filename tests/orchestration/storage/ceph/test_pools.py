@@ -34,7 +34,7 @@ from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import disk_move
 from novacron.vm.storage import job_exports
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import PoolUnavailableError
+from novacron.vm.storage.pool import PoolUnavailableError
 from novacron.vm.storage.rbd import server
 from novacron.vm.storage.rbd.blocklist import Blocklist
 from tests.orchestration.backups.nodes import back_up, migrate

@@ -7,7 +7,7 @@ import pytest
 
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
-from novacron.vm.storage.pools import PoolUnavailableError
+from novacron.vm.storage.pool import PoolUnavailableError
 from novacron.vm.storage.rbd.blocklist import BLOCKLIST_SECONDS, Blocklist
 from novacron.vm.storage.rbd.client import CephClient
 from novacron.vm.storage.rbd.fencing import EXITED_BLOCKLIST_SECONDS, RbdWriters
