@@ -35,7 +35,6 @@ from novacron.vm.storage.directory.merging import marked_overlays, plan_merges
 from novacron.vm.storage.directory.stored_bitmaps import run_on_devices
 from novacron.vm.storage.disk_faults import DiskFault
 from novacron.vm.storage.driver import BackingFile, StagedVolume, VolumeInfo, VolumeOwner
-from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.formats import SECTOR_BYTES
 from novacron.vm.storage.images.incoming import receive
@@ -49,7 +48,6 @@ from novacron.vm.storage.lvm.merging import LvMerger, marker_pool
 from novacron.vm.storage.lvm.service.messages import Volume as Lv
 from novacron.vm.storage.lvm.storage import LvmStorage, is_on_host
 from novacron.vm.storage.pool import pool_unavailable_error, publish, sync
-from novacron.vm.storage.qcow2_driver import Qcow2Driver
 from novacron.vm.storage.qemu_img import Progress, Sandbox
 from novacron.vm.storage.reuse import ReuseCost, ReusesVolumes
 from novacron.vm.storage.table_cache import table_cache_options
@@ -163,15 +161,11 @@ class LvmDriver(LvmStorage):
         image: Image | None = None,
         progress: Progress | None = None,
     ) -> None:
-        origin = driver_for(self._pools, source.pool)
-        assert isinstance(origin, Qcow2Driver)
-        await origin.prepare(source.name)
-        async with origin.mapped(source.name):
-            size_bytes = (await origin.info(source.name)).size_bytes
-            paths = [*(await origin.sandbox(source.name)).readable]
-            node = origin.blockdev(source.name)
-            if source.pool == self.pool.name:
-                node = chains.tool_node(chains.last_chain(self._group, source.name))
+        await self.prepare(source.name)
+        async with self.mapped(source.name):
+            size_bytes = (await self.info(source.name)).size_bytes
+            paths = [*(await self.sandbox(source.name)).readable]
+            node = chains.tool_node(chains.last_chain(self._group, source.name))
             await self._create_disk(
                 name, size_bytes, "a copy of a disk", source=Source(node, paths), progress=progress
             )
