@@ -20,7 +20,6 @@ from novacron.egress import outbound, proxies
 from novacron.egress.tls import client_context
 from novacron.errors import MonitoringError, UnavailableError
 from novacron.files import documents
-from novacron.http.client import HttpConnection
 from novacron.parsing import text, urls
 from novacron.parsing.address import host_of
 from novacron.security.keys.references import read_secret, register
@@ -166,6 +165,8 @@ class Endpoint:
         return url, headers, self._tls_context() if url.scheme == "https" else None
 
     async def _send_http_post(self, body: bytes, content_type: str) -> None:
+        from novacron.http.client import HttpConnection
+
         url, headers, tls = await trio.to_thread.run_sync(self._prepare, abandon_on_cancel=True)
         headers |= {"Content-Type": content_type, "Content-Length": str(len(body))}
         target = self._request_target(url)

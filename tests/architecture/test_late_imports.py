@@ -31,7 +31,7 @@ LOADERS = (
 HEAVY_LIBRARIES = {
     *("alembic", "cryptography", "ctypes", "difflib", "h2", "h11", "lz4", "numpy", "pkcs11"),
     *("psutil", "psycopg", "rados", "rbd", "rich", "trio_websocket", "wsproto", "yaml"),
-    "zstandard",
+    *("httpcore", "zstandard"),
 }
 """Any module may import late what would bring one of these with it."""
 
