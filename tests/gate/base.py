@@ -8,6 +8,7 @@ import subprocess
 import tomllib
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
+from typing import Any
 
 BASE = ".ci/base"
 COSTS = ".ci/costs"
@@ -121,12 +122,18 @@ class Progress:
         self._file = checkout.root / PROGRESS
         self._commit = checkout.head()
         self._began_clean = not checkout.changed_since(self._commit)
-        stored = json.loads(self._file.read_text()) if self._file.exists() else {}
+        stored = self._read()
         passed: dict[str, str] = stored.get("passed", {})
         valid = set(filter(checkout.still_counts, set(passed.values())))
         self.passed = {check: commit for check, commit in passed.items() if commit in valid}
         self._failed: dict[str, str] = stored.get("failed", {})
         self._costs: dict[str, float] = stored.get("costs", {})
+
+    def _read(self) -> dict[str, Any]:
+        """A clone without results of its own continues from the parts that were committed."""
+        if self._file.exists():
+            return dict(json.loads(self._file.read_text()))
+        return {"passed": self._checkout.parts(), "costs": self._checkout.costs()}
 
     def failed_here(self) -> set[str]:
         """The checks that have failed on exactly this content, also before its results were committed."""

@@ -73,6 +73,15 @@ def test_a_published_part_holds_until_it_fails(checkout):
     assert not checkout.parts()
 
 
+def test_another_clone_continues_from_the_published_parts(checkout):
+    first = checkout.head()
+    publish(checkout, [LINT, A])
+    commit(checkout, one="changed")
+    assert list(checks.of_parts(CHECKS, ["rest"], Progress(checkout).passed)) == [LINT, B]
+    assert run_part(checkout, [LINT, B]) == first
+    assert checkout.costs().keys() == set(CHECKS)
+
+
 def test_a_failed_check_does_not_pass_by_running_again(checkout):
     assert run_part(checkout, [LINT, A], failed=[B]) is None
     assert run_part(checkout, CHECKS) is None
