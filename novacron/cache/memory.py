@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import sys
-import time
 from collections.abc import Awaitable, Callable
 from typing import ClassVar
 
@@ -17,6 +16,7 @@ from cachetools import TLRUCache
 
 from novacron.cache.errors import CacheInvalidError, CacheLimitError
 from novacron.observe import Counter, Gauge
+from novacron.pacing import clock
 
 Loader = Callable[[], Awaitable[bytes]]
 Listener = Callable[[str | None], None]
@@ -90,7 +90,7 @@ class MemoryCache:
         max_bytes: int,
         ttl: float,
         max_ttl: float = math.inf,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = clock.monotonic,
         on_delete: Listener = lambda key: None,
     ) -> None:
         self._max_bytes = max_bytes

@@ -17,9 +17,7 @@ from __future__ import annotations
 
 import math
 import os
-import time
 from collections.abc import Callable
-from functools import partial
 from hashlib import sha1
 from typing import Any, ClassVar, Final
 
@@ -28,6 +26,7 @@ import trio
 from novacron.cache.memory import HITS, Listener, Load, Loader, MemoryCache
 from novacron.cache.redis_client import RedisClient
 from novacron.config.schema import CacheSettings
+from novacron.pacing import clock
 from novacron.pacing.retry import backoff_delays
 
 LOAD_WAIT_SECONDS: Final = 5.0  # for another node that is loading the same value
@@ -47,9 +46,6 @@ return 1
 """
 _SETTLE_NAME: Final = sha1(_SETTLE, usedforsecurity=False).hexdigest().encode()
 
-now: Final[Callable[[], float]] = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
-"""Seconds on a clock that, like those of other hosts, keeps running during suspend."""
-
 
 class RedisCache(MemoryCache):
     """A cache shared through Redis; memory-only, with the same bound, while Redis is down."""
@@ -60,7 +56,7 @@ class RedisCache(MemoryCache):
         self,
         settings: CacheSettings,
         *,
-        clock: Callable[[], float] = now,
+        clock: Callable[[], float] = clock.boot,  # Like other hosts, it counts a suspend.
         on_delete: Listener = lambda key: None,
     ) -> None:
         redis = settings.redis

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import Any, Generic, TypeVar
@@ -14,6 +13,7 @@ from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.store import Parameters, Store
 from novacron.environment import Identity
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.security import Security
 
@@ -72,7 +72,7 @@ class DatabaseEngine(ABC, Generic[S]):
     def _heartbeat_sql_parameters(self) -> Parameters:
         """Return the node ID, boot ID and time for this node's heartbeat in the database."""
         node_id, boot_id = self._dependencies.identity.node_id, self._dependencies.node.boot_id
-        return {"node_id": node_id, "boot_id": boot_id, "beat": time.time()}
+        return {"node_id": node_id, "boot_id": boot_id, "beat": clock.wall()}
 
     def _report_boot_progress(self, message: str, extend_seconds: float = 10.0) -> None:
         """Report the database's progress during node startup and extend its start timeout."""

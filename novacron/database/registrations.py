@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Mapping
 
 from novacron.database.store import Store
+from novacron.pacing import clock
 from novacron.units import NodeId
 
 
@@ -33,6 +33,6 @@ async def deregister_node(store: Store, node_id: NodeId, boot_id: str) -> bool:
     changed = await store.execute(
         "UPDATE node_registration SET stopped = :stopped"
         " WHERE node_id = :node_id AND boot_id = :boot_id AND stopped IS NULL",
-        {"node_id": node_id, "boot_id": boot_id, "stopped": time.time()},
+        {"node_id": node_id, "boot_id": boot_id, "stopped": clock.wall()},
     )
     return changed > 0

@@ -11,6 +11,7 @@ import time
 
 from novacron.egress import proxies
 from novacron.egress.proxies import Proxy, ProxyError
+from novacron.pacing import clock
 from novacron.parsing import urls
 
 NOT_YET_VALID, EXPIRED = 9, 10  # OpenSSL's verification codes for a certificate's dates
@@ -116,7 +117,7 @@ def describe_error(exc: BaseException, host: str, timeout_seconds: float) -> str
         return f"timed out after {timeout_seconds:g} s"
     if is_validity_error(exc):
         state = "has expired" if getattr(exc, "verify_code", 0) == EXPIRED else "is not yet valid"
-        return f"the certificate {state} by this host's clock ({format_utc(time.time())})"
+        return f"the certificate {state} by this host's clock ({format_utc(clock.wall())})"
     if isinstance(exc, ssl.SSLCertVerificationError):
         return f"the certificate is not trusted: {exc.verify_message}"
     return (getattr(exc, "strerror", None) or str(exc) or type(exc).__name__)[:400]
@@ -154,12 +155,12 @@ def _open_http_connect_tunnel(
 ) -> None:
     headers = proxy.connect_request_headers(authority)
     lines = [f"CONNECT {authority} HTTP/1.1", *map(": ".join, headers.items()), "", ""]
-    head, deadline = b"", time.monotonic() + timeout_seconds
+    head, deadline = b"", clock.monotonic() + timeout_seconds
     try:
         connection.sendall("\r\n".join(lines).encode())
         # Byte by byte: data after the empty line comes from the server.
         while not head.endswith((b"\n\r\n", b"\n\n")) and len(head) < _MAX_PROXY_RESPONSE_BYTES:
-            if time.monotonic() > deadline:
+            if clock.monotonic() > deadline:
                 raise TimeoutError
             if not (byte := connection.recv(1)):
                 break

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import time
 from contextlib import suppress
 
 from novacron.environment.host_files import HostFiles
+from novacron.pacing import clock
 
 
 def host_boot_id(host: HostFiles) -> str | None:
@@ -22,4 +22,4 @@ def host_uptime_seconds(host: HostFiles) -> float:
     with suppress(OSError):  # Hidden by hidepid of proc(5).
         ticks = host.read("/proc/1/stat").rpartition(")")[2].split()[19]
         started = int(ticks) / os.sysconf("SC_CLK_TCK")
-    return time.clock_gettime(time.CLOCK_BOOTTIME) - started
+    return clock.boot() - started

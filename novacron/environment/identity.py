@@ -12,7 +12,6 @@ import logging
 import os
 import re
 import socket
-import time
 from typing import ClassVar
 
 import trio
@@ -29,6 +28,7 @@ from novacron.errors import (
     LocalProtocolError,
     NotFoundError,
 )
+from novacron.pacing import clock
 from novacron.units import NodeId
 
 logger = logging.getLogger("novacron.environment.identity")
@@ -177,7 +177,7 @@ class Identity(Component):
         path = self._data_directory.identity
         node_id = NodeId(self._configured or new_node_id())
         try:
-            write_durably(path, encode_identity(node_id, round(time.time(), 3)))
+            write_durably(path, encode_identity(node_id, round(clock.wall(), 3)))
         except OSError as exc:
             raise data_directory_error("store the node's identity", path, exc) from exc
         logger.info(

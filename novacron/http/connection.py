@@ -19,6 +19,7 @@ import trio
 
 from novacron.http.asgi import AsgiApp, Message, Server, problem_document
 from novacron.http.client_hello import read_client_hello
+from novacron.pacing import clock
 
 if TYPE_CHECKING:
     import ssl
@@ -312,7 +313,7 @@ class HttpConnection:
 
 
 def _current_date_header() -> bytes:
-    return _format_http_date(int(time.time()))
+    return _format_http_date(int(clock.wall()))
 
 
 @lru_cache(maxsize=1)

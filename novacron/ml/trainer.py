@@ -20,6 +20,7 @@ from novacron.dwcp.pba.model import LstmModel
 from novacron.dwcp.pba.traces import read_traces
 from novacron.ml.training import MIN_LIFETIMES
 from novacron.ml.weights import pack, unpack
+from novacron.pacing import clock
 from novacron.placement.lifetimes import SurvivalCurves, VmLifetimes
 
 
@@ -39,7 +40,7 @@ def train(job: JsonObject) -> JsonObject:
         "card": {
             "data": data,
             "licence": "same as the training data",
-            "date": time.strftime("%Y-%m-%d"),
+            "date": time.strftime("%Y-%m-%d", time.localtime(clock.wall())),
             "seed": job["seed"],
             "figures": {name: round(value, 4) for name, value in figures.items()},
         },

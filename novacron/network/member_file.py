@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import logging
-import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -13,6 +12,7 @@ import trio
 
 from novacron.durable import write_durably
 from novacron.network.members import MAX_INCARNATION, Members, is_valid_member_row
+from novacron.pacing import clock
 
 logger = logging.getLogger("novacron.network")
 
@@ -43,7 +43,7 @@ class MemberFile:
             if stored["cluster"] not in self._cluster_hashes():
                 return
             since, rows = int(stored["since"]), stored["members"]
-            age_seconds = max(0, int(time.time() - stored["saved_at"]))
+            age_seconds = max(0, int(clock.wall() - stored["saved_at"]))
             if not all(map(is_valid_member_row, rows)) or not 0 <= since <= MAX_INCARNATION:
                 raise ValueError("invalid cluster member entry")
         except (OSError, ValueError, KeyError, TypeError, OverflowError) as exc:
@@ -87,7 +87,7 @@ class MemberFile:
             stored: dict[str, Any] = {
                 "format": FORMAT_VERSION,
                 "cluster": self._cluster_hashes()[0],
-                "saved_at": int(time.time()),
+                "saved_at": int(clock.wall()),
                 "since": self._members.own.since,
                 "members": self._members.rows(),
             }

@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import random
 import socket
-import time
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,6 +20,7 @@ from novacron.network.errors import NodeIdInUseError
 from novacron.network.probes import has_session, is_alive
 from novacron.network.registry import SessionRegistry
 from novacron.network.session import PeerSession
+from novacron.pacing import clock
 from novacron.parsing.address import host_of, is_address, join_address
 from novacron.protocol.codes import ErrorCode, ViolationError
 from novacron.protocol.frames import decode_payload, encode_payload
@@ -407,7 +407,9 @@ class Members:
             if len(self._known) >= MAX_MEMBERS:
                 return
             # It was alive at its start; the caller may know of a later time.
-            self._seen_at[member.node_id] = trio.current_time() - max(0, time.time() - member.since)
+            self._seen_at[member.node_id] = trio.current_time() - max(
+                0, clock.wall() - member.since
+            )
         elif first_hand:
             member = member._replace(
                 address=member.address or known.address, since=max(member.since, known.since)
@@ -452,7 +454,7 @@ class Members:
 
 def own_member(node_id: str, name: str, advertised: str, port: int) -> Member:
     """Build this node's member entry; on a wildcard address it has only the port."""
-    return Member(node_id, name[:MAX_TEXT_CHARS], advertised or f":{port}", int(time.time()))
+    return Member(node_id, name[:MAX_TEXT_CHARS], advertised or f":{port}", int(clock.wall()))
 
 
 def _member_from_session(session: PeerSession) -> Member:

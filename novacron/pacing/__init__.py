@@ -1,1 +1,1 @@
-"""How often, how fast and how long: token buckets, back-off and timeouts."""
+"""How often, how fast and how long: clocks, token buckets, back-off and timeouts."""

@@ -10,10 +10,10 @@ same events however they are chunked.
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable
 from typing import Final
 
+from novacron.pacing import clock
 from novacron.protocol.codes import (
     FEATURE_REQUESTS,
     MAX_PROTOCOL_VERSION,
@@ -93,7 +93,7 @@ class SessionStateMachine:
         *,
         certified_id: str | None,
         now: float,
-        wall_clock_ns: Callable[[], int] = time.time_ns,
+        wall_clock_ns: Callable[[], int] = clock.wall_ns,
     ) -> None:
         self.role = role
         self.local = local

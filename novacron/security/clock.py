@@ -8,7 +8,6 @@ time seen is a lower bound.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 
 import trio
@@ -16,6 +15,7 @@ import trio
 from novacron.data_directory import DataDirectory
 from novacron.files import documents
 from novacron.observe import Gauge
+from novacron.pacing import clock
 from novacron.security.storage import read_document, write_document
 
 MIN_STEP_SECONDS = 30.0  # smaller steps are treated as normal NTP adjustment
@@ -31,7 +31,7 @@ _CLOCK_STEP = Gauge(
 class ClockRecord:
     """The latest time seen, in ``secrets/clock.json``. Only :meth:`seconds_behind` avoids I/O."""
 
-    def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
+    def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = clock.wall) -> None:
         self.path = directory.secrets / "clock.json"
         self._directory = directory
         self._now = now
@@ -94,7 +94,7 @@ class ClockStepDetector:
         return step if abs(step) >= MIN_STEP_SECONDS else 0.0
 
     def _wall_clock_minus_boottime(self) -> float:
-        return self._now() - time.clock_gettime(time.CLOCK_BOOTTIME)
+        return self._now() - clock.boot()
 
 
 def format_duration(seconds: float) -> str:

@@ -14,7 +14,6 @@ import logging
 import os
 import resource
 import threading
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
@@ -38,6 +37,7 @@ from novacron.data_directory import DataDirectory
 from novacron.environment.identity import Identity
 from novacron.files import documents
 from novacron.files.disk_full import RETRY_SECONDS, has_been_ready, is_disk_full
+from novacron.pacing import clock
 from novacron.security.access.tokens import NodeTokens
 from novacron.security.audit.log import AuditLog
 from novacron.security.clock import ClockRecord, ClockStepDetector, format_duration
@@ -94,7 +94,7 @@ class Security(ObservableComponent, ReloadableComponent):
         self._directory = directory
         self._node = node
         # Looked up at each call, so that everything here sees the same clock.
-        self.now: Callable[[], float] = lambda: time.time()
+        self.now: Callable[[], float] = lambda: clock.wall()
         now = self.now
         self.keyring = Keyring.from_settings(settings, directory, now=now)
         names = certificate_names(
@@ -525,7 +525,7 @@ def _disable_core_dumps() -> None:
 
 def _remove_stale_temp_files(directory: Path) -> None:
     """Remove temporary files left by a process killed during a durable write."""
-    horizon = time.time() - _STALE_TEMP_FILE_SECONDS
+    horizon = clock.wall() - _STALE_TEMP_FILE_SECONDS
     with os.scandir(directory) as entries:
         for entry in entries:
             if entry.name.startswith(".") and entry.name.endswith(".tmp"):

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_durably
 from novacron.files import documents
+from novacron.pacing import clock
 from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.security.errors import LockedError, storage_failure
@@ -47,13 +48,13 @@ def file_lock(path: Path, *, timeout_seconds: float = _LOCK_TIMEOUT_SECONDS) -> 
     with disk_errors("lock", path):
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        deadline = time.monotonic() + timeout_seconds
+        deadline = clock.monotonic() + timeout_seconds
         while True:
             try:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 break
             except BlockingIOError:
-                if time.monotonic() >= deadline:
+                if clock.monotonic() >= deadline:
                     raise LockedError(
                         f"cannot lock {path}",
                         why=f"timed out after {timeout_seconds:g} s: another process holds the lock",

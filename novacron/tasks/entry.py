@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
 import trio
 
+from novacron.pacing import clock
 from novacron.tasks.progress import Progress, SpeedEstimator
 from novacron.tasks.record import Task
 from novacron.tasks.trace import TaskTrace
@@ -51,7 +51,7 @@ class TaskEntry:
     def restored(cls, task: Task) -> TaskEntry:
         """Load a stored task; its age in milliseconds exceeds any version that clients saw."""
         entry = cls(task)
-        entry.version += max(0, int((time.time() - task.created_at) * 1000))
+        entry.version += max(0, int((clock.wall() - task.created_at) * 1000))
         return entry
 
     def view(self) -> responses.Task:

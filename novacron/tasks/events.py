@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from itertools import islice
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.tasks.resources import for_event
 
@@ -51,7 +51,7 @@ class Events:
 
     def __init__(self) -> None:
         self._buffer: deque[Event] = deque(maxlen=MAX_EVENTS)
-        self._first = self._next = int(time.time() * 1000)
+        self._first = self._next = int(clock.wall() * 1000)
         self._changed = trio.Event()
 
     @property
@@ -61,13 +61,13 @@ class Events:
 
     def publish(self, kind: responses.EventKind, subject: str, name: str, **data: Any) -> None:
         """Append an event about a VM, image or node to the feed, and wake its readers."""
-        self._append(Event(self._next, time.time(), kind, subject, name, data, None))
+        self._append(Event(self._next, clock.wall(), kind, subject, name, data, None))
 
     def publish_task(self, task: Task) -> None:
         """Append an event with the present state of *task*."""
         data = {"task": task.kind, "state": task.state}
         resource = for_event(task.resource(), task.subject)
-        self._append(Event(self._next, time.time(), "task", task.id, task.subject, data, resource))
+        self._append(Event(self._next, clock.wall(), "task", task.id, task.subject, data, resource))
 
     def _append(self, event: Event) -> None:
         self._buffer.append(event)

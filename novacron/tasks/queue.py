@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -20,6 +19,7 @@ from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords
 from novacron.errors import DatabaseError, NovaCronError, VmConflictError
 from novacron.log import spans
+from novacron.pacing import clock
 from novacron.pacing.retry import backoff_delay
 from novacron.tasks import conditions, failures
 from novacron.tasks.entry import TaskEntry
@@ -311,12 +311,12 @@ class Tasks(TaskTable):
         if entry.cancel_requested:
             scope.cancel()
         if task.deadline is not None:
-            left = task.created_at + task.deadline - time.time()
+            left = task.created_at + task.deadline - clock.wall()
             scope.deadline = trio.current_time() + max(0.0, left)
         error: dict[str, str] | None = None
         retry = False
         with scope:
-            now = time.time()
+            now = clock.wall()
             changes = {
                 "state": "running",
                 "attempts": task.attempts + 1,

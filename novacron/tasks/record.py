@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, cast
 
@@ -10,6 +9,7 @@ from pydantic import Field
 
 from novacron.errors import VmConflictError, VmError
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
+from novacron.pacing import clock
 from novacron.tasks.kinds import declare, holding_of, traits_of
 from novacron.tasks.progress import Progress
 from novacron.tasks.resources import resource_of_task
@@ -86,7 +86,7 @@ class Task(Stored):
     """Ids of the VMs and images to which the task has exclusive access."""
     caller: str = ""
     state: TaskState = "waiting"
-    created_at: float = Field(default_factory=time.time)
+    created_at: float = Field(default_factory=clock.wall)
     started_at: float | None = None
     finished_at: float | None = None
     deadline: float | None = None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any
@@ -12,6 +11,7 @@ import trio
 
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords, Put, Remove
+from novacron.pacing import clock
 from novacron.tasks import failures
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
@@ -183,7 +183,7 @@ class TaskTable:
             state, error = "failed", failures.with_lasting_effect(error, effect)
         ended: dict[str, Any] = {
             "state": state,
-            "finished_at": time.time(),
+            "finished_at": clock.wall(),
             "error": {"node": node} | error if error and (node := self._node_name()) else error,
             "result": with_trashed(result or {}, entry.task.result.get("trash")),
         }

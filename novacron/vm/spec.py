@@ -4,12 +4,12 @@ Records are flat JSON. A field that a later release adds has a default, so that 
 earlier one stored, and states its version (:mod:`novacron.vm.versions`), so that no earlier one drops it.
 """
 
-import time
 from typing import Annotated, Literal, Self
 
 from pydantic import Field, field_serializer, field_validator
 
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
+from novacron.pacing import clock
 from novacron.parsing.project_names import SEPARATOR, project_of
 from novacron.units import VmId
 from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
@@ -42,7 +42,7 @@ def new_vm_id() -> VmId:
 
 def next_generation(current: int) -> int:
     """Return a VM's next generation, at least the time in ms because older nodes drop it."""
-    return max(current + 1, int(time.time() * 1000))
+    return max(current + 1, int(clock.wall() * 1000))
 
 
 class BackupChain(Stored):
@@ -335,7 +335,7 @@ class Snapshot(Stored):
 
     id: str = Field(default_factory=new_id)
     name: str
-    created_at: float = Field(default_factory=time.time)
+    created_at: float = Field(default_factory=clock.wall)
     parent: str | None = None
     """The id of the snapshot that backed the disks when this one was taken."""
     disks: dict[str, str]
@@ -480,7 +480,7 @@ class Vm(VmSpec):
     """A VM's spec and its stored status. The run state comes from its QEMU."""
 
     id: VmId = Field(default_factory=new_vm_id)
-    created_at: float = Field(default_factory=time.time)
+    created_at: float = Field(default_factory=clock.wall)
     snapshots: tuple[Snapshot, ...] = ()
     current: str | None = None
     """The id of the snapshot that backs the disks."""
@@ -608,6 +608,6 @@ class Image(Stored):
     size_bytes: int
     """The size of the disk in the image."""
     file_bytes: int
-    created_at: float = Field(default_factory=time.time)
+    created_at: float = Field(default_factory=clock.wall)
     source: str = ""
     """File name or URL it came from, without credentials."""

@@ -10,8 +10,9 @@ from typing import Any
 import trio
 
 from bench.servers.redis import RedisServer
-from novacron.cache.redis import RedisCache, now
+from novacron.cache.redis import RedisCache
 from novacron.config.schema import CacheSettings
+from novacron.pacing import clock
 
 _prefixes = count(1)
 
@@ -28,7 +29,7 @@ class Clock:
         self.shift = 0.0
 
     def __call__(self) -> float:
-        return now() + self.shift
+        return clock.boot() + self.shift
 
 
 class Node:

@@ -17,8 +17,8 @@ import trio
 
 from bench.backends.proxy import Proxy
 from bench.servers.redis import RedisServer
-from novacron.cache.redis import now
 from novacron.cache.redis_client import POOL_SIZE
+from novacron.pacing import clock
 from tests.cache.redis_nodes import Node, new_prefix
 from tests.waiting import DEADLINE
 
@@ -41,7 +41,7 @@ class Reader:
             assert age <= BOUND, f"{how}: what was made {age:.3f} s ago"
 
     async def step(self) -> None:
-        key, asked = self.random.choice(KEYS), now()
+        key, asked = self.random.choice(KEYS), clock.boot()
         match self.random.randrange(12):
             case 0 | 1:
                 await self.cache.delete(key)
@@ -49,11 +49,11 @@ class Reader:
                 self.check(await self.cache.get(key), asked, "get")
             case _:
                 self.check(await self.cache.get_or_load(key, self.load), asked, "get_or_load")
-        asked = now()
+        asked = clock.boot()
         self.check(self.cache.get_nowait(key), asked, "get_nowait")
 
     async def load(self) -> bytes:
-        made = now()
+        made = clock.boot()
         await trio.sleep(self.random.choice([0, 0.01, BOUND * 1.5 * self.random.random()]))
         return b"%f" % made
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hmac
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
@@ -14,6 +13,7 @@ from novacron.api.logins.records import GROUPS, LOGINS, PROVIDERS, USERS
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.tokens.lookups import LookupLimit
 from novacron.orchestration.frame.records.projects import PROJECTS
+from novacron.pacing import clock
 from novacron.pacing.rates import address_key
 from novacron.security.access.token_policy import LOGIN_PREFIX, hash_token, parse_token_id
 
@@ -71,7 +71,7 @@ class LoginChecks:
         if collections is not None and collections is not self._followed:
             self._follow(collections)
         person = self._people.get(id) or self._resolve(id)
-        if time.time() >= person.login.expires_at:
+        if clock.wall() >= person.login.expires_at:
             raise login_ended_error()
         return person
 

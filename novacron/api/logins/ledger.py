@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from novacron.api.logins.errors import AccountNotFoundError, NoAccessError
 from novacron.api.logins.person import describe_login
 from novacron.api.logins.records import LOGINS, USERS, Login, User
+from novacron.pacing import clock
 from novacron.security.access.token_policy import LOGIN_PREFIX, generate_secret, hash_token
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class Ledger:
         Raises NoAccessError.
         """
         self._check_access(name, user)
-        now, (id, secret) = time.time(), generate_secret(LOGIN_PREFIX)
+        now, (id, secret) = clock.wall(), generate_secret(LOGIN_PREFIX)
         login = Login(
             user=name,
             generation=user.generation,
@@ -111,7 +111,7 @@ class Ledger:
 
     def _current(self) -> dict[str, Login]:
         """Return the unexpired logins of their users' current generations, by id, oldest first."""
-        users, now = self._accounts.view(USERS), time.time()
+        users, now = self._accounts.view(USERS), clock.wall()
         logins = sorted(self._accounts.view(LOGINS).items(), key=lambda item: item[1].created_at)
         return {
             id: login

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 import unicodedata
 from collections.abc import AsyncIterator, Callable
 from functools import partial
@@ -37,6 +36,7 @@ from novacron.api.logins.records import (
     User,
 )
 from novacron.api.logins.throttle import Standing, Throttle, standing_of
+from novacron.pacing import clock
 from novacron.pacing.rates import address_key
 from novacron.record import Record
 from novacron.security.access import one_time_codes, passwords
@@ -185,7 +185,7 @@ class LocalUsers:
     async def add(self, name: str, role: Role | None, new: NewCredentials) -> list[str]:
         await self._accounts.writable()
         await self._protect(name, update := _Update(name, new))
-        user = User(created_at=time.time(), generation=new_generation(), role=role)
+        user = User(created_at=clock.wall(), generation=new_generation(), role=role)
 
         def create(account: Account) -> Changes:
             if account.user is not None:
@@ -340,7 +340,7 @@ def _is_recovery_code(code: str, credentials: Credentials) -> bool:
 
 
 def _totp_step(secret: str, code: str, why_wrong: str) -> int:
-    if not secret or (step := one_time_codes.totp_step(secret, code, time.time())) is None:
+    if not secret or (step := one_time_codes.totp_step(secret, code, clock.wall())) is None:
         raise WrongCodeError(
             "wrong code",
             why=why_wrong,

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import AsyncIterator, Mapping
 from typing import TYPE_CHECKING, Final
 
@@ -32,6 +31,7 @@ from novacron.cluster.tokens.lookups import (
 )
 from novacron.cluster.tokens.state_tokens import LOOKUP_TIMEOUT_SECONDS, TokenRecord
 from novacron.orchestration.frame.records.projects import PROJECTS, Project
+from novacron.pacing import clock
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.security.access import resources, token_policy
 from novacron.security.access.roles import Principal, Role
@@ -123,7 +123,7 @@ class MemberTokens:
         if not (id.isascii() and id.isalnum()) or (collections := await self._load()) is None:
             return None
         tokens, hash = collections.view(MEMBER_TOKENS), token_policy.hash_token(secret)
-        if id not in tokens or tokens[id].to_token(id).match_secret(hash, time.time()) is None:
+        if id not in tokens or tokens[id].to_token(id).match_secret(hash, clock.wall()) is None:
             # It may have been created or rotated a moment ago, on another node.
             try:
                 await self._fetch(collections, id, source)
@@ -133,7 +133,7 @@ class MemberTokens:
                     raise
         token = tokens.get(id)
         stored = token.to_token(id) if token else None
-        principal = token_policy.verify(stored, secret, time.time(), CHECKS)
+        principal = token_policy.verify(stored, secret, clock.wall(), CHECKS)
         if token is None or principal is None:
             return None
         if (role := self._role_of(token)) is None:
@@ -160,7 +160,7 @@ class MemberTokens:
     async def list(self, owner: str | None = None) -> list[responses.TokenView]:
         """List the tokens of *owner*, or of everybody, oldest first, also recently ended ones."""
         await self._load()
-        now, tokens = time.time(), self._of(owner)
+        now, tokens = clock.wall(), self._of(owner)
         return [
             token.describe(id, self._role_of(token), now)
             for id, token in sorted(tokens.items(), key=lambda item: (item[1].created, item[0]))
@@ -189,7 +189,7 @@ class MemberTokens:
                     why=f"{owner} has the role {held} in project {project}",
                     remedy=f"choose the role {held}, or ask an administrator for a higher one",
                 )
-            now, patterns = time.time(), [resources.project(project)]
+            now, patterns = clock.wall(), [resources.project(project)]
             ttl = _lifetime(user, ttl, "cannot create the token")
             token, created = token_policy.new_token(MEMBER_PREFIX, name, role, ttl, patterns, now)
             record = MemberToken(
@@ -241,7 +241,7 @@ class MemberTokens:
             user = self._accounts.view(USERS)[owner]
             lifetime = ttl and _lifetime(user, ttl, f"cannot rotate the token {id}")
             token, created = token_policy.rotate_token(
-                MEMBER_PREFIX, record.to_token(id), grace, lifetime, time.time()
+                MEMBER_PREFIX, record.to_token(id), grace, lifetime, clock.wall()
             )
             attempts.append(created)
             return record.with_rotated_secret(token)
@@ -295,7 +295,7 @@ class MemberTokens:
         collections = await self._load()
         if collections is None or self._settled_at == self._changes or not collections.is_voter():
             return
-        changes, now = self._changes, time.time()
+        changes, now = self._changes, clock.wall()
         lessened = [
             id
             for id, token in self._of(None).items()
@@ -377,7 +377,7 @@ class MemberTokens:
 
 def _with_role(token: MemberToken, role: Role | None) -> MemberToken:
     """Return *token* with a lower *role*, or revoked for None."""
-    changes = {"role": role} if role else {"revoked": token.revoked or time.time()}
+    changes = {"role": role} if role else {"revoked": token.revoked or clock.wall()}
     return token.model_copy(update=changes)
 
 

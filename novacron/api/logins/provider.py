@@ -9,7 +9,6 @@ import contextlib
 import hashlib
 import math
 import secrets
-import time
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Final
 
@@ -29,6 +28,7 @@ from novacron.api.logins.ledger import Attempt, Ledger
 from novacron.api.logins.person import project_roles
 from novacron.api.logins.provider_settings import SECRET_CONTEXTS, ProviderAdministration
 from novacron.api.logins.records import GROUPS, USERS, User, group_key
+from novacron.pacing import clock
 from novacron.pacing.rates import Buckets, address_key
 from novacron.record import Record
 
@@ -233,7 +233,7 @@ class ProviderLogins:
         """Return the record of the user *name* with what the provider now says."""
         issuer, subject = arrival.identity
         user = known or User(
-            created_at=time.time(), generation=new_generation(), issuer=issuer, subject=subject
+            created_at=clock.wall(), generation=new_generation(), issuer=issuer, subject=subject
         )
         if (issuers.issuer_of(user), user.subject) != arrival.identity:
             raise AccountConflictError(

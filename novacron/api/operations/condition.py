@@ -5,7 +5,6 @@ The check needs no degradable component, because their failures are among the th
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
@@ -31,6 +30,7 @@ from novacron.orchestration.nodes.condition import (
 )
 from novacron.orchestration.vms.component import Vms
 from novacron.orchestration.vms.metrics.component import VmMetrics
+from novacron.pacing import clock
 from novacron.vm.storage.pool import LOCAL
 
 if TYPE_CHECKING:
@@ -244,4 +244,4 @@ def _host_reasons(services: Services, orchestration: Orchestration) -> Iterator[
     voters = service.voter_list.current if service is not None else None
     if voters is not None and voters.engine == "etcd":
         listed = with_quorum_exposure(listed, voters.nodes, {*down, orchestration.context.own.id})
-    yield from vm_reasons(listed, host.tasks.all_busy(), down.values(), time.time())
+    yield from vm_reasons(listed, host.tasks.all_busy(), down.values(), clock.wall())

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
@@ -11,6 +10,7 @@ from novacron.api.errors import NotHereError
 from novacron.api.operations.operation import Group, closed, operation
 from novacron.cluster.state.backup_file import backup_restore_error
 from novacron.orchestration.nodes.component import Nodes
+from novacron.pacing import clock
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -115,5 +115,5 @@ def _restorable(
     from novacron.orchestration.sites.recovery.restored_records import without_outdated
 
     records, conflicts = without_conflicts(without_outdated(saved), live)
-    records, ended = without_ended_rights(records, live, time.time())
+    records, ended = without_ended_rights(records, live, clock.wall())
     return records, conflicts + ended

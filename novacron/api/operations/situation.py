@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
@@ -12,6 +11,7 @@ from novacron.orchestration.nodes.headlines import (
     NodeFacts,
     describe_situation,
 )
+from novacron.pacing import clock
 from novacron.units import VmId
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ class SituationReader:
                 )
             )
         headlines, verdict, outages = describe_situation(
-            facts, time.time(), of_some_vms=scope.listed is not None, is_member=scope.is_member
+            facts, clock.wall(), of_some_vms=scope.listed is not None, is_member=scope.is_member
         )
         return {
             **listed,

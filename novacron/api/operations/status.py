@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import platform
-import time
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +30,7 @@ from novacron.environment.host_files import HostFiles
 from novacron.orchestration.feature import Feature
 from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.vms.component import Vms
+from novacron.pacing import clock
 from novacron.security.access.resources import projects_in
 
 if TYPE_CHECKING:
@@ -282,7 +282,7 @@ def node_status_to_json(node: NodeView, node_id: str) -> responses.NodeStatus:
         "pid": os.getpid(),
         "state": node.state.value,
         "started": node.started_at,
-        "uptime_seconds": max(0.0, time.time() - node.started_at),
+        "uptime_seconds": max(0.0, clock.wall() - node.started_at),
         "ready_seconds": node.ready_seconds,
         "addresses": node.addresses,
         "degraded": list(node.degraded()),

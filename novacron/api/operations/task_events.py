@@ -7,7 +7,6 @@ task's current state; a slow client skips intermediate states.
 from __future__ import annotations
 
 import re
-import time
 from typing import TYPE_CHECKING, Final, cast
 
 import trio
@@ -15,6 +14,7 @@ import trio
 from novacron.api.typed_tasks import resource_in
 from novacron.orchestration.frame.requests import FollowEvents, WatchTask
 from novacron.orchestration.nodes.component import Nodes
+from novacron.pacing import clock
 from novacron.tasks.events import Event
 from novacron.tasks.record import ENDED
 from novacron.tasks.resources import for_event
@@ -76,7 +76,7 @@ class TaskEvents:
                 task = await self._wait_for_task_update(task["version"], wait_seconds)
         self.ended = task["state"] in ENDED
         data = {"task": task["kind"], "state": task["state"]}
-        at = task["finished_at"] or time.time()
+        at = task["finished_at"] or clock.wall()
         resource = for_event(resource_in(task), task["subject"])
         event = Event(task["version"], at, "task", self._id, task["subject"], data, resource)
         events = [] if event.number == after else [event.view()]

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
 from novacron.api.errors import ForbiddenError, InvalidRequestError, NotHereError
 from novacron.api.operations.operation import Group, closed, operation
 from novacron.dwcp.amst.transfers.options import MAX_PATH_BYTES, TransferOptions
 from novacron.dwcp.hde import choice
+from novacron.pacing import clock
 from novacron.security import Role
 from novacron.security.access import resources
 from novacron.security.access.policy import decide
@@ -201,5 +201,5 @@ def _transfer_options(request: requests.TransferRequest, tenant: str) -> Transfe
     fields = request.model_dump(
         exclude={"direction", "node", "deadline_seconds"}, exclude_none=True
     )
-    deadline_at = time.time() + request.deadline_seconds if request.deadline_seconds else None
+    deadline_at = clock.wall() + request.deadline_seconds if request.deadline_seconds else None
     return TransferOptions(**fields | {"tenant": tenant}, deadline_at=deadline_at)

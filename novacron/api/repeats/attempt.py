@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 import uuid
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable
@@ -25,6 +24,7 @@ from novacron.orchestration.nodes.calls import (
     KeyedRequest,
     SendCall,
 )
+from novacron.pacing import clock
 from novacron.tasks.queue import TASK_IDS
 
 if TYPE_CHECKING:
@@ -207,5 +207,5 @@ class Attempt:
 
 
 def as_begun(claim: KeyRecord, node: str, *, finds_task: bool) -> KeyRecord:
-    begun = {"state": "begun", "node": node, "begun_at": time.time(), "finds_task": finds_task}
+    begun = {"state": "begun", "node": node, "begun_at": clock.wall(), "finds_task": finds_task}
     return claim.model_copy(update=begun)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -12,6 +11,7 @@ import trio
 from novacron.api.repeats.records import live_record, shard_of
 from novacron.cluster.state.store import Delete, Entry, Expect, Put, Revision
 from novacron.database import host_records
+from novacron.pacing import clock
 
 if TYPE_CHECKING:
     from novacron.cluster.state.store import StateStore
@@ -117,7 +117,7 @@ def _as_host_change(change: Put | Delete) -> host_records.Change:
 
 def _live_shards(bodies: Sequence[str]) -> dict[str, dict[str, Entry]]:
     shards: dict[str, dict[str, Entry]] = {}
-    now = time.time()
+    now = clock.wall()
     for body in bodies:
         try:
             stored = json.loads(body)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -30,6 +29,7 @@ from novacron.api.repeats.records import KeyRecord, digest, live_record
 from novacron.cluster.state.store import Delete, Entry, Expect, Put, Revision
 from novacron.errors import NovaCronError
 from novacron.files.stored import new_id
+from novacron.pacing import clock
 from novacron.pacing.retry import backoff_delays
 from novacron.security.access.resources import is_member, is_restricted
 from novacron.security.access.token_policy import MEMBER_PREFIX
@@ -80,7 +80,7 @@ class Repeats(Group):
         claim = KeyRecord(
             attempt=new_id(),
             node=self._attempts.node,
-            expires_at=time.time() + records.LIFETIME_SECONDS,
+            expires_at=clock.wall() + records.LIFETIME_SECONDS,
             owner=digest(*self._owner(caller))[:16],
             request=records.fingerprint(caller, key, operation.name, node, request),
             rights=_rights(caller),
@@ -147,7 +147,9 @@ class Repeats(Group):
             await local.load()
         # A key from before the node had a cluster stays where it is.
         entry = local.find(name)
-        if orchestration.context.is_standalone or (entry and live_record(entry.value, time.time())):
+        if orchestration.context.is_standalone or (
+            entry and live_record(entry.value, clock.wall())
+        ):
             return local
         return await self._shared()
 
@@ -169,7 +171,7 @@ class Repeats(Group):
                 shard = await ledger.shard(name, fresh=fresh)
             was_fresh, fresh = fresh, True
             entry = next((one for one in shard if one.key == name), None)
-            first = live_record(entry.value, time.time()) if entry else None
+            first = live_record(entry.value, clock.wall()) if entry else None
             if entry and first:
                 if first.state != "done" and not was_fresh:
                     continue
@@ -280,7 +282,7 @@ def _expired_if_there_is_room(
     shard: Sequence[Entry], name: str, claim: KeyRecord, caller: Caller
 ) -> list[Entry]:
     """Return the entries to delete along with *claim*, or raise TooManyKeysError."""
-    now = time.time()
+    now = clock.wall()
     others = [(one, live_record(one.value, now)) for one in shard if one.key != name]
     sizes = [(record.owner, len(one.value)) for one, record in others if record]
     member = is_member(caller.principal.resources)

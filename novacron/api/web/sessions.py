@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import secrets
-import time
 from typing import TYPE_CHECKING
 
 import trio
@@ -20,6 +19,7 @@ from novacron.api.errors import MethodError, UnauthenticatedError
 from novacron.api.rest.call import PREFIX
 from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, find_header, respond_json
+from novacron.pacing import clock
 from novacron.pacing.rates import address_key
 from novacron.record import Record
 from novacron.security.access.token_policy import LOGIN_PREFIX
@@ -112,7 +112,7 @@ class BrowserSessions:
             if page_login is not None:
                 await self._revoke_own_login(scope)
         elif page_login is not None:
-            cookies = {name: (caller.credential, int(page_login.expires_at - time.time()))}
+            cookies = {name: (caller.credential, int(page_login.expires_at - clock.wall()))}
         else:
             value = self._create_session(token, _client_address(scope), origin)
             cookies = {name: (value, SESSION_LIFETIME_SECONDS)}

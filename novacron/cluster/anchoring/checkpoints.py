@@ -9,7 +9,6 @@ checkpoint beside the old one. Rows are never changed.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,6 +16,7 @@ import trio
 
 from novacron.errors import DatabaseError, SecurityError
 from novacron.observe import Counter
+from novacron.pacing import clock
 from novacron.security.audit.checkpoints import AuditCheckpoint, read_record_hash
 
 if TYPE_CHECKING:
@@ -133,7 +133,7 @@ class AuditCheckpointWriter:
         audit: AuditLog,
         node_id: str,
         *,
-        now: Callable[[], float] = time.time,
+        now: Callable[[], float] = clock.wall,
     ) -> None:
         self._table = CheckpointTable(database)
         self._audit = audit

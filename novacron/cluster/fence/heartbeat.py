@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -24,7 +23,7 @@ from novacron.cluster.fence.late_returns import LateReturns
 from novacron.cluster.fence.stragglers import Stragglers
 from novacron.cluster.state.store import HEARTBEAT_PREFIX as HEARTBEAT_PREFIX
 from novacron.cluster.state.store import Entry, Expect, Listing, Put, Revision, StateStore
-from novacron.pacing import cluster_size
+from novacron.pacing import clock, cluster_size
 from novacron.pacing.retry import seconds_to_tick
 from novacron.record import Record
 
@@ -43,11 +42,6 @@ MAX_LAST_POLLS_PER_SECOND: Final = 100
 """Of all nodes together, unless their usual polls are more: a takeover needs the voters then."""
 
 
-def boot_time() -> float:
-    """Return the seconds since boot, from a monotonic clock that includes suspend."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-
 class Heartbeat:
     """Renews this node's lease by incrementing its counter in the cluster state.
 
@@ -62,7 +56,7 @@ class Heartbeat:
         store: StateStore,
         node: str,
         fenced: Callable[[], None],
-        now: Callable[[], float] = boot_time,
+        now: Callable[[], float] = clock.boot,
         prefix: str = HEARTBEAT_PREFIX,
     ) -> None:
         self.lease = Lease()
@@ -157,7 +151,7 @@ class FailureDetector:
         self,
         store: StateStore,
         node: str,
-        now: Callable[[], float] = boot_time,
+        now: Callable[[], float] = clock.boot,
         removed: Callable[[], Collection[str]] = tuple,
     ) -> None:
         self._removed = removed

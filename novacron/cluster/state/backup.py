@@ -14,7 +14,6 @@ import math
 import secrets
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from time import time
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -50,6 +49,7 @@ from novacron.cluster.state.store import (
     check_commit,
 )
 from novacron.files import documents
+from novacron.pacing import clock
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -105,7 +105,7 @@ class ClusterBackups:
                 for entry in listing.entries
                 if not prefix_of(entry.key).endswith(f"{SECRET_SUFFIX}/")
             }
-            backup = Backup(self._clusters[0], time(), started_over, records)
+            backup = Backup(self._clusters[0], clock.wall(), started_over, records)
             encoded = await trio.to_thread.run_sync(backup_file.encode, backup)
             id = _register_backup_transfer(self._downloads, (encoded, len(records)))
         if id not in self._downloads:
@@ -255,7 +255,7 @@ def _plan_restore(
                 # The state may have been reset from a replica that missed the revocation.
                 if token.get("revoked") and not _parse_json_object(live[key].value).get("revoked"):
                     puts.append(Put(key, value))
-            elif not token.get("revoked") and _token_expiry_time(token) > time():
+            elif not token.get("revoked") and _token_expiry_time(token) > clock.wall():
                 if with_tokens:
                     puts.append(Put(key, value))
                 else:

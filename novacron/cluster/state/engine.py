@@ -5,11 +5,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import Final, Protocol
 
 from novacron.cluster.state.store import Change, Delete, Entry, Expect, Put, Revision
+from novacron.pacing import clock
 from novacron.record import Record
 
 MAX_PAGE_ENTRIES: Final = 500
@@ -67,7 +67,7 @@ class EngineWatch(Protocol):
 
 def next_epoch(epoch: int) -> int:
     """Return the next epoch, based on the time so that it grows even if the last was lost."""
-    return max(epoch + 1, int(time.time()))
+    return max(epoch + 1, int(clock.wall()))
 
 
 class StateEngine(Protocol):

@@ -14,7 +14,6 @@ In a database outage, locally cached tokens work unless known to have changed; o
 from __future__ import annotations
 
 import logging
-import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -24,6 +23,7 @@ from novacron.cluster.tokens.lookups import CHECKS, ClusterTokensUnavailableErro
 from novacron.cluster.tokens.table import TokenTable
 from novacron.database import Database
 from novacron.errors import ApiError, CacheError, ConflictError
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.security.access import token_policy
 from novacron.security.access.resources import UNRESTRICTED
@@ -93,8 +93,8 @@ class ClusterTokens:
         cache: TokenCache | None,
         ttl_seconds: float,
         *,
-        now: Callable[[], float] = time.time,
-        clock: Callable[[], float] = time.monotonic,
+        now: Callable[[], float] = clock.wall,
+        clock: Callable[[], float] = clock.monotonic,
     ) -> None:
         self._table = TokenTable(database)
         self._cache = cache

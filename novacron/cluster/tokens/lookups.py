@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
 from novacron.errors import ApiError, RateLimitedError, UnavailableError
 from novacron.observe import Counter
+from novacron.pacing import clock
 from novacron.pacing.rates import Buckets, address_key
 
 LOOKUPS_PER_SECOND: Final = 20.0
@@ -37,7 +37,7 @@ class LookupsLimitedError(RateLimitedError):
 class LookupLimit:
     """Limits the rate and concurrency of token lookups in *store*, which messages name."""
 
-    def __init__(self, store: str, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, store: str, clock: Callable[[], float] = clock.monotonic) -> None:
         self.buckets = Buckets(LOOKUPS_PER_SECOND, MAX_LOOKUP_BURST)
         self._store = store
         self._clock = clock

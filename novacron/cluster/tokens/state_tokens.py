@@ -7,7 +7,6 @@ partitioned node accepts a revoked token until it reaches a voter again.
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final, Self
 
@@ -22,6 +21,7 @@ from novacron.cluster.tokens.lookups import (
     LookupLimit,
     LookupsLimitedError,
 )
+from novacron.pacing import clock
 from novacron.security.access import token_policy
 from novacron.security.access.resources import UNRESTRICTED
 from novacron.security.access.roles import Principal, Role
@@ -91,7 +91,7 @@ class ClusterStateTokens:
     Changes raise VoterRequiredError on a non-voter, and StateError without a quorum.
     """
 
-    def __init__(self, state: StateComponent, *, now: Callable[[], float] = time.time) -> None:
+    def __init__(self, state: StateComponent, *, now: Callable[[], float] = clock.wall) -> None:
         self._state = state
         self._now = now
         self._lookups = LookupLimit("the cluster state")

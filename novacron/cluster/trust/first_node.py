@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import time
-
 from novacron.cluster.errors import NodeInitializedError
 from novacron.cluster.trust.join import ensure_node_id, lock_and_prepare
 from novacron.config.schema import Settings
 from novacron.data_directory import DataDirectory
+from novacron.pacing import clock
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki.authority import Authority
 from novacron.security.pki.inspection import authority_name, load_certificates
@@ -46,10 +45,12 @@ def init_first_node(directory: DataDirectory, settings: Settings, name: str) -> 
             )
         return False
     with lock_and_prepare(directory, "novacron pki init"):
-        node_id = ensure_node_id(directory, settings.system.node_id, time.time())
+        node_id = ensure_node_id(directory, settings.system.node_id, clock.wall())
         keyring = Keyring.from_settings(security, directory, retry_pin=True)
         keyring.open()
         authority = Authority(directory, keyring, security.ca_days)
-        authority.ensure_certificate(node_id, time.time(), 0.0, security.clock_tolerance, name=name)
+        authority.ensure_certificate(
+            node_id, clock.wall(), 0.0, security.clock_tolerance, name=name
+        )
         keyring.close()
     return True

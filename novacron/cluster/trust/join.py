@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
@@ -22,6 +21,7 @@ from novacron.environment.identity import decode_identity, encode_identity, new_
 from novacron.errors import NovaCronError
 from novacron.files import documents
 from novacron.files.lock import DataDirectoryLock
+from novacron.pacing import clock
 from novacron.parsing.address import join_address
 from novacron.parsing.text import format_count
 from novacron.record import Record
@@ -99,7 +99,7 @@ def join(
     path_prefix: str = "",
     names: Sequence[str] = (),
     force: bool = False,
-    now: Callable[[], float] = time.time,
+    now: Callable[[], float] = clock.wall,
 ) -> Outcome:
     """Join a cluster by having the CA node at *address* issue this node's certificate. Blocks.
 

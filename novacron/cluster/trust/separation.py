@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from novacron.database.sqlite.schema import change_owner
 from novacron.durable import remove_durably, write_durably
 from novacron.environment.identity import encode_identity, new_node_id
 from novacron.files.lock import DataDirectoryLock
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.security.errors import storage_failure
 from novacron.units import NodeId
@@ -31,7 +31,7 @@ class Separated(Record):
 
 
 def detach_clone(
-    directory: DataDirectory, settings: Settings, *, now: Callable[[], float] = time.time
+    directory: DataDirectory, settings: Settings, *, now: Callable[[], float] = clock.wall
 ) -> Separated:
     """Give a cloned node a new id and quarantine the files that belong to the original. Blocks.
 

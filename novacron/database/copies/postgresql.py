@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -46,6 +45,7 @@ from novacron.database.postgresql.target import PgTarget
 from novacron.database.schema import revisions
 from novacron.database.store import DatabaseLimitError, closed_on_error
 from novacron.errors import DatabaseError, NovaCronError
+from novacron.pacing import clock
 from novacron.parsing.text import format_count
 
 _MAX_LISTED_NODES = 5
@@ -206,7 +206,7 @@ def _check_no_nodes_running(session: PgSession, what: str) -> None:
     beats: dict[str, float] = {}
     if "node_heartbeat" in list_table_names(session.fetch_row):
         beats = dict(session.fetch("SELECT node_id, beat FROM node_heartbeat"))
-    now = time.time()
+    now = clock.wall()
     names = [
         f"{node} (last heartbeat {max(0.0, now - beats[node]):.0f} s ago)"
         if node in beats

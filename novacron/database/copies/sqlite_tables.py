@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
@@ -33,6 +32,7 @@ from novacron.database.sqlite.files import sync_file
 from novacron.database.sqlite.integrity import check_header, check_pages, errors_as_corruption
 from novacron.database.sqlite.schema import initialize, read_state, upgrade, write_owner
 from novacron.database.store import DatabaseCorruptError, DatabaseSchemaError, closed_on_error
+from novacron.pacing import clock
 from novacron.units import NodeId
 
 FETCH_BATCH_ROWS: Final = 256
@@ -137,7 +137,7 @@ class SqliteDestination:
             self.close()
             upgrade(self._path)
             self._raw = open_scratch(self._path)
-        write_owner(self._raw, self._node_id, time.time())
+        write_owner(self._raw, self._node_id, clock.wall())
         self._raw.execute("PRAGMA journal_mode=WAL").close()
         self.close()
         sync_file(self._path)

@@ -7,7 +7,6 @@ import errno
 import hashlib
 import os
 import secrets
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -35,6 +34,7 @@ from novacron.database.sqlite.files import stamped_name
 from novacron.database.store import DatabaseFullError, DatabaseUnavailableError
 from novacron.durable import fsync_directory, make_directory
 from novacron.errors import DatabaseError
+from novacron.pacing import clock
 from novacron.record import Record
 
 ZSTD_LEVEL = 3
@@ -58,7 +58,7 @@ def write_backup(snapshot: DatabaseSnapshot, path: Path, version: str, report: R
       DatabaseError: the file cannot be written, or *snapshot* cannot be read.
     """
     header = BackupHeader(
-        version, snapshot.revision, snapshot.engine, snapshot.owner, time.time(), snapshot.tables
+        version, snapshot.revision, snapshot.engine, snapshot.owner, clock.wall(), snapshot.tables
     )
     try:
         with _create_atomically(path) as file:

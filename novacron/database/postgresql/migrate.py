@@ -12,6 +12,7 @@ from novacron.database.postgresql.schema import check_authority, read_authority,
 from novacron.database.postgresql.session import PgSession
 from novacron.database.schema import owner_checksum, revisions
 from novacron.database.store import DatabaseLimitError
+from novacron.pacing import clock
 
 LOCK_KEY = int.from_bytes(b"NOVACRON", "big")
 """The migration's advisory lock, 5642823696420851534. Take it to change the schema by hand."""
@@ -35,9 +36,9 @@ class SchemaChange:
             self._migrator = Migrator("postgresql+psycopg", session.raw)
         session.begin("ISOLATION LEVEL READ COMMITTED, READ WRITE")
         seconds = session.target.settings.migrate_timeout
-        deadline = time.monotonic() + seconds
+        deadline = clock.monotonic() + seconds
         while not session.fetch_value("SELECT pg_try_advisory_xact_lock(%s)", (LOCK_KEY,)):
-            if time.monotonic() > deadline:
+            if clock.monotonic() > deadline:
                 raise DatabaseLimitError(
                     f"the schema of the database at {session.where} is locked",
                     why=f"another node or command has held the migration lock for {seconds:g} s",
@@ -54,7 +55,7 @@ class SchemaChange:
 
     def claim(self, authority: str) -> None:
         """Record *authority*'s cluster as the database's owner, unless it already has one."""
-        created = time.time()
+        created = clock.wall()
         self.session.execute(
             "INSERT INTO cluster_identity (slot, authority, created, seal) VALUES (1, %s, %s, %s)"
             " ON CONFLICT DO NOTHING",

@@ -30,6 +30,7 @@ from novacron.database.store import (
 )
 from novacron.errors import DatabaseError, NovaCronError
 from novacron.observe import Gauge
+from novacron.pacing import clock
 
 logger = logging.getLogger("novacron.database")
 
@@ -44,7 +45,7 @@ IDLE_TIMEOUT_SECONDS = 300.0  # for connections above pool_min
 class Outage:
     def __init__(self, error: NovaCronError) -> None:
         self.error = error
-        self.since = time.time()
+        self.since = clock.wall()
 
     def describe(self) -> str:
         """Return a message that says since when and why PostgreSQL is unavailable."""
@@ -99,7 +100,7 @@ class PgConnectionPool:
             return
         if self.outage is not None:
             self.lost = trio.Event()
-            seconds = round(time.time() - self.outage.since, 3)
+            seconds = round(clock.wall() - self.outage.since, 3)
             self.outage = None
             OUTAGE.set(0.0)
             logger.info(

@@ -11,7 +11,6 @@ import contextlib
 import os
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, Self
@@ -46,6 +45,7 @@ from novacron.database.store import (
     closed_on_error,
 )
 from novacron.errors import DatabaseError
+from novacron.pacing import clock
 
 MIN_CONNECT_TIMEOUT_SECONDS: Final = 2.0  # the driver's minimum
 
@@ -141,7 +141,7 @@ class ConnectionWatchdog:
         self._raw = raw
         self._probe = probe
         self._silence_seconds = silence_seconds
-        self._last = time.monotonic()
+        self._last = clock.monotonic()
         self._waiting = 0
         self._closed = False
         self._changed = threading.Condition()
@@ -151,7 +151,7 @@ class ConnectionWatchdog:
 
     def note_activity(self) -> None:
         """Record that the server has just responded. Costs only a clock read."""
-        self._last = time.monotonic()
+        self._last = clock.monotonic()
 
     def close(self) -> None:
         """Stop the watchdog thread and wait for it."""
@@ -182,7 +182,7 @@ class ConnectionWatchdog:
             with self._changed:
                 if self._closed:
                     return
-                left = self._last + self._silence_seconds - time.monotonic()
+                left = self._last + self._silence_seconds - clock.monotonic()
                 if not self._waiting or left > 0:
                     self._changed.wait(left if self._waiting else None)
                     continue

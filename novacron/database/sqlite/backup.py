@@ -24,6 +24,7 @@ from novacron.database.sqlite.files import (
 from novacron.database.sqlite.integrity import check_pages
 from novacron.database.sqlite.schema import read_state
 from novacron.errors import DatabaseError
+from novacron.pacing import clock
 
 COPY_PAGES = 1024
 """Pages copied between two progress reports: 4 MiB, a few milliseconds."""
@@ -47,7 +48,7 @@ def create_backup(
     DatabaseError, no partial copy is left.
     """
     directory = backup_directory(database)
-    stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+    stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(clock.wall()))
     target = directory / f"{database.stem}-{stamp}-v{revision}.db"
 
     def report_backup_progress(_status: int, remaining: int, total: int) -> None:

@@ -19,6 +19,7 @@ import trio
 
 from novacron.database.sqlite.errors import is_corruption, is_lock_error, map_error
 from novacron.database.store import DatabaseLimitError, closed_on_error, stray_transaction_error
+from novacron.pacing import clock
 from novacron.units import MIB
 
 PROGRESS_STEPS = 4000
@@ -83,14 +84,14 @@ def open_with_retry(
     opener: Callable[[Path], sqlite3.Connection], path: Path, script: str, seconds: float
 ) -> sqlite3.Connection:
     """Open *path* and run *script*; retry for *seconds* while another process holds a lock."""
-    deadline = time.monotonic() + seconds
+    deadline = clock.monotonic() + seconds
     while True:
         try:
             with closed_on_error(opener(path)) as raw:
                 raw.executescript(script)
             return raw
         except sqlite3.OperationalError as error:
-            if not is_lock_error(error) or time.monotonic() >= deadline:
+            if not is_lock_error(error) or clock.monotonic() >= deadline:
                 raise
             time.sleep(BUSY_RETRY_SECONDS)
 
@@ -136,7 +137,7 @@ class StatementCall:
     ) -> None:
         self.work = work
         self.timeout_seconds = timeout_seconds
-        self.deadline = time.monotonic() + timeout_seconds
+        self.deadline = clock.monotonic() + timeout_seconds
         self.groupable = groupable
         self.task = trio.lowlevel.current_task()
         self.cancelled = False
@@ -179,7 +180,7 @@ class SqliteConnection:
           DatabaseError: mapped from what SQLite reported, or the deadline.
           StatementInterruptedError: the caller was cancelled.
         """
-        began = time.monotonic()
+        began = clock.monotonic()
         self._set_current_call(call)
         try:
             while True:
@@ -193,7 +194,7 @@ class SqliteConnection:
                 except sqlite3.OperationalError as error:
                     if not is_lock_error(error) or (raw is not None and raw.in_transaction):
                         raise
-                    if time.monotonic() - began >= self._busy_timeout or self._should_interrupt():
+                    if clock.monotonic() - began >= self._busy_timeout or self._should_interrupt():
                         raise
                     time.sleep(BUSY_RETRY_SECONDS)
             if raw.in_transaction:
@@ -269,7 +270,7 @@ class SqliteConnection:
         call = self._call
         if call is None:
             return False
-        self._timed_out = time.monotonic() >= self._deadline
+        self._timed_out = clock.monotonic() >= self._deadline
         return self._timed_out or self._closing or call.cancelled
 
     def _translate_sqlite_error(self, error: Exception, call: StatementCall) -> Exception:

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from novacron.durable import fsync_directory
+from novacron.pacing import clock
 
 SQLITE_MAGIC = b"SQLite format 3\0"
 
@@ -95,7 +96,7 @@ def overwrite(ready: Path, path: Path) -> None:
 
 def stamped_name(directory: Path, prefix: str, suffix: str = "") -> Path:
     """Return an unused, timestamped path in *directory*."""
-    stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+    stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(clock.wall()))
     path, attempt = directory / f"{prefix}{stamp}{suffix}", 0
     while os.path.lexists(path):
         attempt += 1

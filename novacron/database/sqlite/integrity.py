@@ -10,7 +10,6 @@ import errno
 import os
 import shutil
 import sqlite3
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -26,6 +25,7 @@ from novacron.database.sqlite.files import (
 )
 from novacron.database.store import DatabaseCorruptError
 from novacron.durable import fsync_directory
+from novacron.pacing import clock
 
 _HEADER_BYTES = 100
 _CORRUPTION_AT_BOOT = CORRUPTION_CODES | {
@@ -103,11 +103,11 @@ def check_pages(
 ) -> None:
     """Check every page and, if *full*, every index. Raises DatabaseCorruptError or sqlite3.Error."""
     if progress is not None:
-        last = time.monotonic()
+        last = clock.monotonic()
 
         def report_check_progress() -> int:
             nonlocal last
-            now = time.monotonic()
+            now = clock.monotonic()
             if now - last >= 1.0:
                 last = now
                 progress("checking the database file")

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 from collections import deque
 from collections.abc import Iterator, Sequence
 from queue import SimpleQueue
@@ -24,6 +23,7 @@ from novacron.database.sqlite.connection import (
     StatementInterruptedError,
 )
 from novacron.database.store import DatabaseLimitError
+from novacron.pacing import clock
 
 MAX_GROUP_WRITES = 64
 """Larger groups barely reduce the fsync cost per write, and delay the first write."""
@@ -146,7 +146,7 @@ class ConnectionPool:
 
     def _run_batch(self, connection: SqliteConnection, first: StatementCall) -> list[StatementCall]:
         """Run *first* and the writes queued right behind it; return the finished calls."""
-        calls, started = [first], time.monotonic()
+        calls, started = [first], clock.monotonic()
         until = started + MAX_GROUP_SECONDS
         try:
             with self._lock:
@@ -159,7 +159,7 @@ class ConnectionPool:
             for call in calls:
                 call.error = error
         for call in calls:
-            call.seconds = time.monotonic() - started
+            call.seconds = clock.monotonic() - started
         return calls
 
     def _is_next_call_a_write(self) -> bool:
@@ -172,7 +172,7 @@ class ConnectionPool:
         """
         most = min(1 + len(self._queue), MAX_GROUP_WRITES)
         yield calls[0]
-        while len(calls) < most and time.monotonic() < until:
+        while len(calls) < most and clock.monotonic() < until:
             with self._lock:
                 if not self._is_next_call_a_write():
                     return

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -14,6 +13,7 @@ from novacron.database.sqlite.connection import open_scratch, open_writer, trans
 from novacron.database.sqlite.errors import corrupt_error, mapped_errors
 from novacron.database.sqlite.integrity import errors_as_corruption
 from novacron.database.store import DatabaseSchemaError
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.units import NodeId
 
@@ -153,12 +153,12 @@ def initialize(path: Path, node_id: NodeId, *, scratch: bool = False) -> None:
     """
     with mapped_errors(path):
         with closing(open_scratch(path) if scratch else open_writer(path)) as raw:
-            if apply_snapshot(raw, node_id, time.time()):
+            if apply_snapshot(raw, node_id, clock.wall()):
                 raw.execute("PRAGMA journal_mode=WAL").close()
                 return
         upgrade(path)
         with closing(open_writer(path)) as raw:
-            write_owner(raw, node_id, time.time())
+            write_owner(raw, node_id, clock.wall())
 
 
 def upgrade(path: Path, revision: str = "head") -> None:

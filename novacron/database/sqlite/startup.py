@@ -66,6 +66,7 @@ from novacron.durable import (
 )
 from novacron.errors import DatabaseError
 from novacron.files.disk_full import has_been_ready
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.units import MIB, NodeId
 
@@ -180,7 +181,7 @@ def _open_or_repair_database(options: OpenOptions, notices: list[str]) -> Opened
                 # one (see wal.py).
                 writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").close()
             if opening.state.node_id is None:
-                write_owner(writer, options.node_id, time.time())
+                write_owner(writer, options.node_id, clock.wall())
             return opening._replace(writer=writer, file_id=file_id(path))
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import math
-import time
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, ClassVar, Final, Literal
 
 from novacron.dwcp.pba.allocation import BandwidthClaim
 from novacron.dwcp.rates import RateMeter
+from novacron.pacing import clock
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -33,7 +33,7 @@ class BandwidthFlow(ABC):
         self.name = name
         self.deadline_at = deadline_at
         self.floor_bps = floor_bps
-        self.since = time.monotonic()
+        self.since = clock.monotonic()
         self.rate_bps = 0.0
         self.held_bps = 0
         """The rate limit imposed to protect other flows; 0 for none."""
@@ -69,7 +69,7 @@ class BandwidthFlow(ABC):
         self, weight: float, left_bytes: float, limit_bps: int = 0
     ) -> BandwidthClaim:
         """Build this flow's request for link bandwidth: weight, bytes left, deadline and limits."""
-        seconds = None if self.deadline_at is None else self.deadline_at - time.time()
+        seconds = None if self.deadline_at is None else self.deadline_at - clock.wall()
         return BandwidthClaim(weight, left_bytes, seconds, self.floor_bps, limit_bps or math.inf)
 
 
@@ -125,13 +125,13 @@ class MigrationFlow(BandwidthFlow):
         super().__init__(peer, name, deadline_at, floor_bps)
 
     def add_stream(self, stream: Transmission) -> None:
-        self._began = self._began or time.monotonic()
+        self._began = self._began or clock.monotonic()
         self._streams[stream] = 0
         stream.limit(self.held_bps)
 
     def mean_bps(self) -> float:
         """Return the mean rate in bytes per second since the first stream opened."""
-        return self.sent_bytes() / max(time.monotonic() - self._began, 1e-3)
+        return self.sent_bytes() / max(clock.monotonic() - self._began, 1e-3)
 
     def begin_final_phase(self) -> None:
         """Remove the migration's cap for good: it would throttle the guest or extend downtime."""

@@ -17,6 +17,7 @@ import trio
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.pba.history import History, Point
 from novacron.errors import DatabaseError
+from novacron.pacing import clock
 from novacron.record import Record
 
 if TYPE_CHECKING:
@@ -93,7 +94,7 @@ class LinkForecasts:
 
     async def observe(self, rates: Mapping[str, float]) -> None:
         """Record one saturated second per link and update the forecasts."""
-        now = time.time()
+        now = clock.wall()
 
         def observe_and_forecast(
             predictor: BandwidthPredictor,
@@ -122,7 +123,7 @@ class LinkForecasts:
 
     async def refresh(self) -> None:
         """Update the forecasts of idle links."""
-        peers, now = list(self.recent), time.time()
+        peers, now = list(self.recent), clock.wall()
 
         def forecast_idle_links(predictor: BandwidthPredictor) -> dict[str, Prediction]:
             for peer in peers:

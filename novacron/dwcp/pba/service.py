@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,6 +20,7 @@ from novacron.dwcp.pba.flows import BandwidthFlow, MigrationFlow, TransferFlow
 from novacron.dwcp.pba.forecasts import Band, LinkForecasts
 from novacron.dwcp.pba.history import MAX_ROWS
 from novacron.dwcp.pba.samples import LinkSampler, Sample
+from novacron.pacing import clock
 from novacron.pacing.retry import seconds_to_tick
 
 if TYPE_CHECKING:
@@ -260,5 +260,5 @@ class BandwidthService:
         return (
             points is not None
             and len(points) >= count
-            and time.time() - points[-count].at < FRESH_SECONDS
+            and clock.wall() - points[-count].at < FRESH_SECONDS
         )

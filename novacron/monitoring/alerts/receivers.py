@@ -8,7 +8,6 @@ import json
 import logging
 import math
 import smtplib
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from email.message import EmailMessage
@@ -28,6 +27,7 @@ from novacron.monitoring import delivery
 from novacron.monitoring.alerts.core import SEVERITIES, Alert
 from novacron.monitoring.alerts.promql import Labels
 from novacron.monitoring.alerts.state_file import ReceiverState
+from novacron.pacing import clock
 from novacron.parsing.address import split_address
 
 if TYPE_CHECKING:
@@ -99,7 +99,7 @@ class AlertReceiver(ABC):
         self.queue(state.unsent)
         self._notified_at = state.notified_at
         if state.notified_at is not None:
-            elapsed = max(0.0, time.time() - state.notified_at)
+            elapsed = max(0.0, clock.wall() - state.notified_at)
             self._remind_at = trio.current_time() + self._repeat_seconds - elapsed
 
     def queue(self, changed: Sequence[Alert]) -> None:
@@ -117,7 +117,7 @@ class AlertReceiver(ABC):
             self._unsent = {k: one for k, one in self._unsent.items() if changed.get(k) is not one}
             self._remind_at, self._notified_at = (
                 trio.current_time() + self._repeat_seconds,
-                time.time(),
+                clock.wall(),
             )
 
     async def test(self, alert: Alert) -> None:
@@ -137,7 +137,7 @@ class AlertReceiver(ABC):
                 )
             self._failure = failure
         else:
-            self._sent_at, self._failure = time.time(), ""
+            self._sent_at, self._failure = clock.wall(), ""
         _deliveries.inc(self.kind, "failed" if self._failure else "sent")
         return not self._failure
 
@@ -217,7 +217,7 @@ class Alertmanager(HttpReceiver):
         return super().persistent_state()._replace(notified_at=None)
 
     async def _deliver_alerts(self, alerts: Sequence[Alert]) -> None:
-        until = timestamp(time.time() + 4 * max(RESEND_SECONDS, self._settings.alerts.interval))
+        until = timestamp(clock.wall() + 4 * max(RESEND_SECONDS, self._settings.alerts.interval))
         body = json.dumps([self._alert_to_json(alert, until) for alert in alerts])
         await self._endpoint.post(body.encode(), "application/json")
 

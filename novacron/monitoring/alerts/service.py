@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,6 +19,7 @@ from novacron.monitoring.alerts.promql import Labels
 from novacron.monitoring.alerts.state_file import AlertState, AlertStateFile
 from novacron.monitoring.series import Series
 from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.pacing import clock
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -129,7 +129,7 @@ class Alerting:
             self._warm_at = self._restore_receivers()
         warming = trio.current_time() < self._warm_at
         held = {alert.key for alert in self._restored.active} if warming else set()
-        now = time.time()
+        now = clock.wall()
         async with self._stepping:
             changed = await trio.to_thread.run_sync(
                 self._evaluate_rules_on_metrics, now, self._series(), held
@@ -221,7 +221,7 @@ class Alerting:
             )
         labels = {"alertname": "NovaCronTest", "severity": "warning", "job": "novacron"}
         summary = f"test alert from {self._node}, requested by {caller}; no action is needed"
-        alert = Alert(labels, {"summary": summary}, "firing", time.time())
+        alert = Alert(labels, {"summary": summary}, "firing", clock.wall())
         async with trio.open_nursery() as nursery:
             for receiver in tested:
                 nursery.start_soon(receiver.test, alert)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -31,6 +30,7 @@ from novacron.orchestration.host.costs import (
     cost_of_unread_disks,
 )
 from novacron.orchestration.networks.wiring import NetworkServices
+from novacron.pacing import clock
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.parsing.text import format_count
 from novacron.tasks.queue import Task, TaskContext
@@ -161,7 +161,7 @@ class ClusterRestores:
     ) -> Selection:
         backups = core.up_to(index.backups, request.at)
         by_cluster: dict[str, list[Backup]] = {}
-        for backup in reversed(plausible(backups, time.time())):
+        for backup in reversed(plausible(backups, clock.wall())):
             by_cluster.setdefault(backup.cluster, []).append(backup)
         clusters = []
         for cluster, newest_first in by_cluster.items():
@@ -314,7 +314,7 @@ class ClusterRestores:
         """Add the plan's schedules; those and the ones of an earlier run then name the restored VMs."""
 
         def relinked(new: Schedule | None, old: Schedule | None) -> Schedule | None:
-            schedule = old or (new and new.model_copy(update={"since": time.time()}))
+            schedule = old or (new and new.model_copy(update={"since": clock.wall()}))
             return schedule and restore_plan.relinked(schedule, plan, new_ids)
 
         stale = [

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping
 from functools import partial
@@ -40,6 +39,7 @@ from novacron.orchestration.storage.temporary_snapshots import (
     ReleaseSnapshot,
     TemporarySnapshots,
 )
+from novacron.pacing import clock
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Reading, Resource, Traits
@@ -190,8 +190,8 @@ class BackupCreation:
         opened = self._views.opened if viewed else self._snapshot_created
         async with opened(vm, snapshot, task.task.caller, bitmap, prune) as (capture, views):
             # The order of a VM's backups must not depend on small differences between clocks.
-            earlier_times = (one.created_at for one in plausible(index.backups, time.time()))
-            at = max([time.time(), *(one + 0.002 for one in earlier_times)])
+            earlier_times = (one.created_at for one in plausible(index.backups, clock.wall()))
+            at = max([clock.wall(), *(one + 0.002 for one in earlier_times)])
             vm, schedule = capture.vm, (arguments.schedule, arguments.due_at)
             backup = Backup(id, vm.id, vm.name, round(at, 3), {}, *schedule, capture.frozen)
             _check_covered(arguments, vm)

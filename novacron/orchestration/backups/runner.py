@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import random
-import time
 from collections.abc import Iterator
 from typing import Final
 
@@ -23,6 +22,7 @@ from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.frame.controller import UNLIMITED, WHOLE, Controller
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.vm_history.census import away_vms
+from novacron.pacing import clock
 from novacron.parsing.project_names import project_of
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import ENDED, TaskArguments
@@ -151,7 +151,7 @@ class ScheduleRunner:
 
     def _overdue(self, schedule: Schedule) -> Iterator[tuple[Vm, float]]:
         """Yield each local VM that lacks its backup, and since when. One run makes up for all."""
-        now = time.time()
+        now = clock.wall()
         latest = core.latest_run(schedule, now)
         # What another site's takeover has left here is outdated, and must not be the last backup.
         away = away_vms(self._library.cluster)
@@ -168,7 +168,7 @@ class ScheduleRunner:
                     yield vm, max(core.next_run(schedule, covered), min(noticed, now))
 
     async def _start_backup(self, schedule: Schedule, vm: Vm) -> None:
-        name, due_at = schedule.name, core.latest_run(schedule, time.time())
+        name, due_at = schedule.name, core.latest_run(schedule, clock.wall())
         arguments = BackupTask(
             vm=vm.id,
             target=schedule.target,
@@ -230,7 +230,7 @@ class ScheduleRunner:
         repository, index = await self._library.open(task, schedule.target)
         self._log.drop_obsolete(schedule.target, index)
         # A damaged backup must not displace a whole one.
-        backups = plausible(index.backups, time.time())
+        backups = plausible(index.backups, clock.wall())
         whole = [one for one in backups if not index.missing_files(one)]
         expired = []
         for id in await self._undamaged_vms(schedule):
@@ -266,4 +266,4 @@ class ScheduleRunner:
             if name in self._retention_failed and not schedule.paused:
                 _not_expired.set(1, name)
             for vm, since in self._overdue(schedule):
-                _overdue.set(round(time.time() - since), vm.name, name)
+                _overdue.set(round(clock.wall() - since), vm.name, name)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
@@ -19,6 +18,7 @@ from novacron.orchestration.frame.records.projects import DELETE_BACKUPS
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.vm_history.core import Census, Fate, KnownVm
+from novacron.pacing import clock
 from novacron.parsing.project_names import SEPARATOR, project_of, with_project
 from novacron.system.time_zones import find_time_zone, host_time_zone
 from novacron.tasks import conditions
@@ -79,9 +79,9 @@ class BackupSchedules:
             at=request.at.zfill(5),
             days=tuple(day for day in core.WEEKDAYS if day in request.days),
             time_zone=await trio.to_thread.run_sync(_find_time_zone, request.time_zone),
-            since=time.time(),
+            since=clock.wall(),
             verify=request.verify,
-            verify_since=time.time(),
+            verify_since=clock.wall(),
             managed_by=request.managed_by,
             by_members=request.by_members,
             **request.model_dump(include=_RETENTION),
@@ -94,7 +94,7 @@ class BackupSchedules:
         """Pause or resume a schedule. Raises as :meth:`ScheduleStore.change`."""
 
         def change(old: Schedule) -> Schedule:
-            resumed_at = time.time() if old.paused and not paused else old.resumed_at
+            resumed_at = clock.wall() if old.paused and not paused else old.resumed_at
             return old.model_copy(update={"paused": paused, "resumed_at": resumed_at})
 
         store, verb = await self._store(), "pause" if paused else "resume"
@@ -133,7 +133,7 @@ class BackupSchedules:
         done = status.done.get(schedule.name)
         if schedule.paused:
             return ""
-        if done and is_overdue(schedule, done, time.time()):
+        if done and is_overdue(schedule, done, clock.wall()):
             return status.errors.get(schedule.target, "its backup is overdue")
         target = self._library.targets.get(schedule.target)
         failed = target and findings.failure(self._log.of(target, vm_id), self._library.schedules)
@@ -210,7 +210,7 @@ class BackupSchedules:
             "may_delete": may_delete,
             "vms": sorted(listed.values()),
             "vms_by_id": listed,
-            "next_run_at": core.next_run(schedule, time.time()),
+            "next_run_at": core.next_run(schedule, clock.wall()),
             "problems": [f"{name}: {error}" for name, error in sorted(errors.items()) if error]
             + [_describe_absent(schedule, name, fate) for name, fate in absent]
             + [f"no VM has the tag {tag}" for tag in unused]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
@@ -21,6 +20,7 @@ from novacron.orchestration.backups.targets import backup_view, responding
 from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.vm_history.core import Census, KnownVm
+from novacron.pacing import clock
 from novacron.parsing.project_names import is_test_project, project_of
 from novacron.security.access.scope import EVERYTHING, ProjectScope
 from novacron.tasks.references import as_name, find
@@ -61,7 +61,7 @@ class BackupOverview:
             one = _find_vm(census, request.source)
             vms = {one.id: one}
         listings = await self._list_targets()
-        now = time.time()
+        now = clock.wall()
         schedules = self._library.schedules.by_project(project_of(vm.name) for vm in vms.values())
         views = [
             coverage.vm_view(
@@ -143,7 +143,7 @@ class BackupOverview:
             problems.append(f"backup target {target.name} is damaged: {index.unreadable[0]}")
         if free_bytes == 0:
             problems.append(f"backup target {target.name} is full")
-        listing = coverage.listing_of(target, index, free_bytes, problems, time.time())
+        listing = coverage.listing_of(target, index, free_bytes, problems, clock.wall())
         return listing._replace(is_cached=is_cached)
 
     def _backups(self, listings: Sequence[Listing], vm_id: VmId) -> list[responses.VmBackup]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from typing import Final
@@ -18,6 +17,7 @@ from novacron.orchestration.backups.records import (
     Target,
     Verifications,
 )
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.tasks.events import Events
 from novacron.units import VmId
@@ -72,7 +72,7 @@ class VerificationLog:
         restic does not say whose data is damaged, so damage puts every VM in doubt.
         """
         living = {vm.id for vm in self._library.vms()}
-        last = {one.vm_id: one for one in plausible(index.backups, time.time())}
+        last = {one.vm_id: one for one in plausible(index.backups, clock.wall())}
 
         def add(outcome: Outcome, error: Exception | None = None) -> None:
             for id in last.keys() & living:
@@ -108,7 +108,7 @@ class VerificationLog:
         outcome: Outcome,
         error: Exception | None = None,
     ) -> None:
-        now, key, earlier = time.time(), _key(target, vm_id), self.of(target, vm_id)
+        now, key, earlier = clock.wall(), _key(target, vm_id), self.of(target, vm_id)
         # The order must not depend on small differences between the nodes' clocks.
         at = max(
             [now, *(one.at + 0.002 for one in earlier if one.at < now + MAX_CLOCK_SKEW_SECONDS)]
@@ -146,7 +146,7 @@ def _joined(target: Target, *records: Verifications | None) -> Verifications:
     found = (
         one for record in records if record and record.location == url for one in record.findings
     )
-    return Verifications(location=url, findings=findings.merged(found, time.time()))
+    return Verifications(location=url, findings=findings.merged(found, clock.wall()))
 
 
 def _first_cause(error: Exception) -> Exception:

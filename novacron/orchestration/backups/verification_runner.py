@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 
 import trio
@@ -18,6 +17,7 @@ from novacron.orchestration.backups.verification import VerifyTask
 from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
+from novacron.pacing import clock
 from novacron.tasks.queue import Tasks
 from novacron.tasks.record import ENDED
 from novacron.vm.backups.index import MAX_CLOCK_SKEW_SECONDS
@@ -64,7 +64,7 @@ class VerificationRunner:
                 if task.kind == VerifyTask.KIND:
                     self._tried_at[schedule.target, task.arguments["request"]["source"]] = now
             return
-        run_at = core.latest_run(schedule, time.time())
+        run_at = core.latest_run(schedule, clock.wall())
         waiting = {
             (self._tried_at.get((schedule.target, vm.id), float("-inf")), vm.id): vm
             for vm in self._due(schedule, run_at)
@@ -74,7 +74,7 @@ class VerificationRunner:
             vm = waiting[first]
             self._tried_at[schedule.target, vm.id] = now
             # A backup from a clock that was far ahead would be verified in place of every new one.
-            until = time.time() + MAX_CLOCK_SKEW_SECONDS
+            until = clock.wall() + MAX_CLOCK_SKEW_SECONDS
             request = VerifyBackup(target=schedule.target, source=vm.id, at=until)
             arguments = VerifyTask(
                 id=new_id(), request=request, schedule=schedule.name, run_at=run_at
@@ -89,7 +89,7 @@ class VerificationRunner:
             is_backed_up = self._library.status(vm.id).done.get(schedule.name, 0.0) >= run_at
             if is_backed_up and schedule.covers(vm.id, vm.name, vm.tags):
                 found = self._log.of(target, vm.id)
-                if findings.verification_due_at(schedule, found, time.time()) <= run_at:
+                if findings.verification_due_at(schedule, found, clock.wall()) <= run_at:
                     yield vm
 
     def _update_gauges(self) -> None:

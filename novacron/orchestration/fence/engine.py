@@ -21,7 +21,7 @@ from novacron.cluster.fence.core import (
     LONG_STOP_MARGIN_SECONDS,
     SHUTDOWN_LEASE_SECONDS,
 )
-from novacron.cluster.fence.heartbeat import FailureDetector, Heartbeat, boot_time
+from novacron.cluster.fence.heartbeat import FailureDetector, Heartbeat
 from novacron.cluster.fence.known_owners import KnownOwners
 from novacron.cluster.fence.owners import ResourceOwners
 from novacron.cluster.state.store import Delete, Entry, Put, Revision, StateStore
@@ -39,6 +39,7 @@ from novacron.orchestration.fence.surrenders import Surrenders
 from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.frame.controller import Loop, loop_pass
 from novacron.orchestration.nodes.vm_catalog.records import TAKEOVERS, takeover_key
+from novacron.pacing import clock
 from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 
@@ -68,7 +69,7 @@ class Failover:
         node: str,
         hosted: LocalVms,
         why_unavailable: Callable[[], str],
-        now: Callable[[], float] = boot_time,
+        now: Callable[[], float] = clock.boot,
         removed: Callable[[], Collection[str]] = tuple,
     ) -> None:
         self._store = store

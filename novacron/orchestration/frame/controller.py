@@ -11,7 +11,6 @@ import logging
 import math
 import random
 import sys
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextvars import ContextVar
@@ -21,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.pacing import clock
 from novacron.pacing.retry import Backoff, RetryPolicy
 
 if TYPE_CHECKING:
@@ -111,13 +111,13 @@ class BackgroundWork(ABC):
 
     def _record_run(self) -> None:
         self._runs += 1
-        self._last_run = time.time()
+        self._last_run = clock.wall()
 
     def _record_error(self, text: str, exc: BaseException | None = None) -> None:
         if exc is None or exc is not self._escaping:
             self._errors += 1
         self._escaping = None
-        self._error, self._last_error_at = text, time.time()
+        self._error, self._last_error_at = text, clock.wall()
         self._error_is_bug = exc is not None and not _is_expected(exc)
 
     async def _run_until_it_returns(self, function: Callable[[], Awaitable[object]]) -> None:

@@ -9,6 +9,7 @@ import trio
 from novacron.cluster.maintenance import CLAIM_PREFIX, is_foreign_claim
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.files.stored import Stored
+from novacron.pacing import clock
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmConflictError
 
@@ -37,7 +38,7 @@ class NodeCordon:
     def active(self) -> Cordon | None:
         """The node's cordon, or None if there is none or it has expired."""
         stored = self._stored
-        expired = stored is not None and stored.until is not None and stored.until <= time.time()
+        expired = stored is not None and stored.until is not None and stored.until <= clock.wall()
         return None if expired else stored
 
     async def set(self, reason: str, until: float | None = None) -> None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 import trio
 
+from novacron.pacing import clock
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.qemu.guards import Guard
@@ -45,10 +45,6 @@ def check_same_stay(now: Vm | None, before: Vm) -> None:
             why="it has failed over to another node",
             remedy="find the VM with `novacron vm list`",
         )
-
-
-def _now() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def _shares_volumes(vm: Vm) -> bool:
@@ -127,7 +123,7 @@ class Fence:
         async def current() -> float | None:
             nonlocal deadline
             # A VM without a deadline may have been claimed for fail-over meanwhile.
-            if deadline is None or deadline - _now() < LAUNCH_SECONDS:
+            if deadline is None or deadline - clock.boot() < LAUNCH_SECONDS:
                 deadline = await self.deadline_for_start(vm.id, vm.name)
             check_still_here()
             return deadline
@@ -163,13 +159,13 @@ class Fence:
             while failure is None:
                 await trio.sleep(LEASE_POLL_SECONDS)
                 try:
-                    until = self.deadline(vm.id, vm.name) or _now() + CLAIM_SECONDS
+                    until = self.deadline(vm.id, vm.name) or clock.boot() + CLAIM_SECONDS
                 except VmUnavailableError as exc:
-                    if _now() >= until:
+                    if clock.boot() >= until:
                         failure = exc
             nursery.cancel_scope.cancel()
 
-        until = await self.check_volumes_ours(vm) or _now() + CLAIM_SECONDS
+        until = await self.check_volumes_ours(vm) or clock.boot() + CLAIM_SECONDS
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch, until)
             try:

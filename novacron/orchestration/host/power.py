@@ -24,7 +24,7 @@ from novacron.orchestration.host.run_state import Phase, RunState
 from novacron.orchestration.host.run_table import RunTable
 from novacron.orchestration.host.shutdown_hold import HOLD_REASON, ShutdownHold
 from novacron.orchestration.host.state_saver import StateSaver
-from novacron.pacing import stalls
+from novacron.pacing import clock, stalls
 from novacron.tasks.queue import Tasks
 from novacron.units import VmId
 from novacron.vm.devices import state_files
@@ -389,7 +389,7 @@ class VmPower:
         if vm is None:
             return
         if not clean:
-            self._states.apply(id, run_state.crashed, time.time())
+            self._states.apply(id, run_state.crashed, clock.wall())
         log.info("VM exited: %s", self.state(id).last_exit or "", extra={"vm": vm.name})
         if run_state.restarts_after(vm, clean=clean) or trio.current_time() < guest.restart_until:
             await self._restart(id, run)
@@ -577,7 +577,7 @@ async def _shut_down(
 
 
 def _describe_exit(guest: Guest, status: str) -> str:
-    when = time.strftime("%Y-%m-%d %H:%M:%S")
+    when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(clock.wall()))
     if reason := guest.disk_errors.restart_reason:
         return f"QEMU was killed at {when} to restart the VM after an {reason}"
     if guest.panicked:

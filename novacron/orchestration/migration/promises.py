@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -12,6 +11,7 @@ from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.migration.records import Migrate, Promise
 from novacron.orchestration.migration.requests import MigrateVm
+from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def reserve_bandwidth(
 
 def promise_outcome(promise: Promise, flow: MigrationFlow) -> responses.MigrationPromise:
     """Return the promised and measured figures for a finished migration's result."""
-    early = None if flow.deadline_at is None else round(flow.deadline_at - time.time(), 3)
+    early = None if flow.deadline_at is None else round(flow.deadline_at - clock.wall(), 3)
     return {
         "deadline_at": promise.deadline_at,
         "floor_bps": promise.floor_bps,

@@ -6,11 +6,11 @@ The VM's record is no substitute: the VM may since have migrated, failed over or
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.files.stored import Stored
+from novacron.pacing import clock
 from novacron.tasks.stored_records import load_records
 
 KIND: Final = "migration_receipt"
@@ -32,7 +32,7 @@ class MigrationReceipts:
 
     async def store(self, move: str, *changes: Change) -> None:
         """Store the receipt in one transaction with *changes*."""
-        receipt = _Receipt(move=move, at=time.time())
+        receipt = _Receipt(move=move, at=clock.wall())
         await self._records.apply(*changes, Put(KIND, move, None, receipt.model_dump_json()))
 
     async def delete_oldest(self) -> None:

@@ -23,6 +23,7 @@ from novacron.orchestration.migration.routes import Routes
 from novacron.orchestration.nodes.vm_catalog.pool_records import read_pool_records
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.pacing import clock
 from novacron.tasks.queue import TaskContext
 from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
@@ -150,7 +151,7 @@ class Settlement:
         await task.commit(result={"id": vm.id, "name": vm.name, "node": ""})
 
     async def _ask_if_destination_has_vm(self, task: TaskContext, vm: Vm, move: Move) -> bool:
-        since = time.strftime("%H:%M:%S")
+        since = time.strftime("%H:%M:%S", time.localtime(clock.wall()))
         while True:
             task.progress(
                 f"waiting since {since} for {move.node_name} to report whether it runs the VM"

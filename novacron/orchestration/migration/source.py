@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
 from novacron.orchestration.frame.peers import Node
@@ -27,6 +26,7 @@ from novacron.orchestration.migration.settlement import Settlement
 from novacron.orchestration.migration.shared_storage import SharedStorage
 from novacron.orchestration.storage.wiring import StorageServices
 from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.pacing import clock
 from novacron.tasks.queue import Task
 from novacron.units import VmId
 from novacron.vm.errors import VmError, VmUnresponsiveError
@@ -73,7 +73,7 @@ class MigrationSource:
         site: SiteTarget | None = None,
     ) -> Task:
         """Validate a migration request and queue its task. A refusal changes nothing."""
-        requested_at = time.time()
+        requested_at = clock.wall()
         check_not_handed_over(self._inventory.get(params.vm))
         route = self.routes.to(site)
         node = await route.find_node(params.to)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Collection, Iterable, Sequence
 from ipaddress import ip_address, ip_interface, ip_network
 from typing import TYPE_CHECKING, Final
@@ -18,6 +17,7 @@ from novacron.orchestration.networks.addresses import (
     why_not_a_host,
 )
 from novacron.orchestration.networks.records import GuestNetwork
+from novacron.pacing import clock
 from novacron.parsing.project_names import name_for, project_of, short_name
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.networks.drivers import USER_NETWORK
@@ -83,7 +83,7 @@ def define(request: CreateNetwork) -> GuestNetwork:
         name=name,
         id=new_id(),
         kind="lan" if lan else "private",
-        created_at=time.time(),
+        created_at=clock.wall(),
         bridge=request.bridge,
         vlan=request.vlan,
         trunk=request.trunk or None,

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import time
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
@@ -36,6 +35,7 @@ from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GATEWAYS, GatewayRecord
 from novacron.orchestration.networks.topology import NetworkTopology
+from novacron.pacing import clock
 from novacron.vm.errors import VmError
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ STANDBY_SECONDS: Final = 60.0
 def gateway_change(network: str, node: Node) -> Put:
     """Return the change that makes *node* the gateway of *network*."""
     return GATEWAYS.put(
-        network, GatewayRecord(node=node.id, node_name=node.name, since=time.time())
+        network, GatewayRecord(node=node.id, node_name=node.name, since=clock.wall())
     )
 
 

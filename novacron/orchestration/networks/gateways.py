@@ -15,7 +15,7 @@ from novacron.cluster.fence.core import (
     SHUTDOWN_LEASE_SECONDS,
     TAKEOVER_MARGIN_SECONDS,
 )
-from novacron.cluster.fence.heartbeat import POLL_INTERVAL_SECONDS, boot_time
+from novacron.cluster.fence.heartbeat import POLL_INTERVAL_SECONDS
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
@@ -32,6 +32,7 @@ from novacron.orchestration.networks.handover import GatewayHandover
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GATEWAYS, NETWORKS, NODES, GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
+from novacron.pacing import clock
 from novacron.tasks.events import Events
 
 if TYPE_CHECKING:
@@ -70,7 +71,7 @@ class GatewayOwnership:
         events: Events,
         is_cordoned: Callable[[], bool],
         why_no_failover: Callable[[ClusterStateService], str],
-        now: Callable[[], float] = boot_time,
+        now: Callable[[], float] = clock.boot,
     ) -> None:
         self._own = host.own
         self._topology = topology

@@ -7,11 +7,11 @@ change without one. So each query compares the entries themselves.
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from novacron.orchestration.nodes.calls import HostReport, ListVersion
+from novacron.pacing import clock
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -33,7 +33,7 @@ class ListVersions:
         """Return how *vms* differ from the version *known*, or all of them if it is unknown."""
         self._update({vm["id"]: vm for vm in vms})
         version = ListVersion(
-            id=f"{self._run}-{self._number}", count=len(self._vms), time=time.time()
+            id=f"{self._run}-{self._number}", count=len(self._vms), time=clock.wall()
         )
         run, _, digits = known.partition("-")
         since = int(digits) if run == self._run and digits.isdecimal() and len(digits) < 20 else -1

@@ -7,7 +7,6 @@ do not respond, their gossiped reports apply; nodes that send none are polled.
 from __future__ import annotations
 
 import random
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
@@ -23,6 +22,7 @@ from novacron.orchestration.frame.peers import Node, Peers, PeerStartingError, U
 from novacron.orchestration.nodes.calls import HOST_READ, ROOM, Hearsay, HostQuery, HostReport, Room
 from novacron.orchestration.nodes.status import HostStatus, read_host
 from novacron.orchestration.nodes.vm_list import VmList
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.tasks.references import MIN_ID_PREFIX_LENGTH
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
@@ -108,7 +108,7 @@ class Neighbours:
         """Each node's last response to :meth:`query_all`, which gossip does not replace."""
         self._called: dict[str, object] = {}
         """A mark of the last call that each node has served, until a later query has ended."""
-        self._started_at = time.monotonic()
+        self._started_at = clock.monotonic()
         HOST_READ.serve(peers, self._serve_host_query)
 
     async def run(self) -> None:
@@ -120,7 +120,7 @@ class Neighbours:
                 id = one.node.id
                 reported = self._reports[id].number if id in self._reports else None
                 if one.state == "answers" and id in seen and reported == one.number:
-                    self._known[id] = one._replace(heard_at=time.time())
+                    self._known[id] = one._replace(heard_at=clock.wall())
                 else:
                     # Gossip carries the changes that raise no event.
                     changes_only = True if id in self._reports else None
@@ -317,7 +317,7 @@ class Neighbours:
             before = self._known.get(node.id, Neighbour(node, "silent"))
             return before._replace(node=node, state="silent", why=report.host)
         host, number, vms, listed_at = report
-        return Neighbour(node, "answers", "", time.time(), host, vms, number, listed_at)
+        return Neighbour(node, "answers", "", clock.wall(), host, vms, number, listed_at)
 
     async def _query_indirectly(self, unheard: Sequence[str]) -> None:
         """Ask reachable peers about the nodes that have not responded since this one started."""
@@ -401,7 +401,7 @@ class Neighbours:
     @property
     def has_just_started(self) -> bool:
         """Whether this node may not have heard from every peer yet."""
-        return time.monotonic() - self._started_at < START_SECONDS
+        return clock.monotonic() - self._started_at < START_SECONDS
 
     def find(self, reference: str) -> Node:
         """Return the node, possibly this one, with that name, id or id prefix.
@@ -474,4 +474,4 @@ def _neighbour_of_old_release(node: Node, room: Room) -> Neighbour:
         memory_limit_bytes=room.free_bytes,
     )
     why = f"release {LEGACY_RELEASE} does not report its VMs to other nodes"
-    return Neighbour(node, "older", why, time.time(), host)
+    return Neighbour(node, "older", why, clock.wall(), host)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import logging
-import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
@@ -23,6 +22,7 @@ from novacron.orchestration.nodes.calls import HostQuery, HostReport
 from novacron.orchestration.nodes.neighbours import POLL_INTERVAL_SECONDS, Neighbours
 from novacron.orchestration.nodes.own import VMS_PER_TURN
 from novacron.orchestration.nodes.status import ReportedLoad
+from novacron.pacing import clock
 from novacron.tasks.events import Events
 
 log = logging.getLogger("novacron.orchestration")
@@ -172,7 +172,7 @@ def _parse_records(records: Mapping[str, bytes | None], *, complete: bool) -> Ho
         vms = [json.loads(value) for value in of_vms.values() if value is not None]
         for vm in vms:
             if vm.get("started_at") is not None:
-                vm["uptime_seconds"] = max(0.0, time.time() - vm["started_at"])
+                vm["uptime_seconds"] = max(0.0, clock.wall() - vm["started_at"])
         host, number = json.loads(records[HOST] or b""), int(records[NUMBER] or b"")
         if complete:
             return HostReport(host=host, number=number, vms=vms)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -40,6 +39,7 @@ from novacron.orchestration.projects.requests import (
     ProjectSettings,
 )
 from novacron.orchestration.projects.usage import Usage
+from novacron.pacing import clock
 from novacron.parsing.project_names import (
     DEFAULT_PROJECT,
     TEST_PROJECT_MARK,
@@ -127,7 +127,7 @@ class ProjectAdministration:
                     f"project {name} already exists",
                     remedy=f"choose another name, or change it: novacron project edit {name}",
                 )
-            return project.model_copy(update={"created_at": time.time()})
+            return project.model_copy(update={"created_at": clock.wall()})
 
         await self._require_release(what)
         collections = await self._as_voter(what)
@@ -188,7 +188,7 @@ class ProjectAdministration:
                 )
             await _clear_remains(collections, new_name)
             new = old.model_copy(
-                update={"created_at": time.time(), "first_id": project_id(name, old)}
+                update={"created_at": clock.wall(), "first_id": project_id(name, old)}
             )
             await copy_roles(old, new)
             renamed[:] = old, new
@@ -249,7 +249,7 @@ class ProjectAdministration:
             if found:
                 continue
             expected, changes = await successor(collections, record) if successor else ((), ())
-            deletion = DELETIONS.put(name, Deletion(at=max(time.time(), record.created_at)))
+            deletion = DELETIONS.put(name, Deletion(at=max(clock.wall(), record.created_at)))
             if await collections.commit(
                 [
                     PROJECTS.expect(name, project_revision),

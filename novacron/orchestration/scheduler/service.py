@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -22,6 +21,7 @@ from novacron.orchestration.scheduler.candidates import (
 from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
 from novacron.orchestration.storage.images.fetcher import ImageFetcher
 from novacron.orchestration.vms.lifetimes import LifetimePredictor, VmLifetime
+from novacron.pacing import clock
 from novacron.parsing.project_names import SEPARATOR, short_name
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk, pci_amounts
 from novacron.placement.load import load_without
@@ -169,7 +169,7 @@ class Scheduler:
                 own.id: own_vms.running(),
                 **{one.node.id: one.vms.running() for one in neighbours},
             }
-            life = VmLifetime(request.name, request.cpus, request.memory_bytes, time.time())
+            life = VmLifetime(request.name, request.cpus, request.memory_bytes, clock.wall())
             lives = await self._learner.predict(decided, listed, [life])
             need = need._replace(life=lives.get(request.name))
         return Ranking(request, decided.decide(need))

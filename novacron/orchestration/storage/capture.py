@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 
 from novacron.orchestration.vms.overlays import Overlays
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext
 from novacron.vm.devices import state_files
@@ -45,6 +45,6 @@ async def capture(
         for driver, current, _ in tracked:
             await driver.add_bitmap(current, bitmap, guest)
         await live_layers.switch_overlays(guest, overlays)
-        taken_at = time.time()
+        taken_at = clock.wall()
         state = await state_files.read_all(pools, vm, {})
     return Capture(vm, state, frozen, taken_at)

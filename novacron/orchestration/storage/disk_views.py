@@ -7,7 +7,6 @@ the VM or changes its disks ends the reading first, and the reader begins again.
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -26,7 +25,7 @@ from novacron.orchestration.storage.temporary_snapshots import (
     ReleaseSnapshot,
     TemporarySnapshots,
 )
-from novacron.pacing import stalls
+from novacron.pacing import clock, stalls
 from novacron.tasks.queue import TaskContext
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import writable_disks
@@ -151,7 +150,7 @@ class DiskViews:
                 await self._add_bitmaps(vm, bitmap, guest)
                 for view in views:
                     await bounded_views.begin(view)
-            taken_at = time.time()
+            taken_at = clock.wall()
             state = await state_files.read_all(self._pools, vm, {})
         await guest.refresh_disks()
         reading.views = {view.disk.id: view for view in views}

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
-import time
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -29,6 +28,7 @@ from novacron.orchestration.storage.pool_losses import (
 )
 from novacron.orchestration.storage.requests import GiveUpPool
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_entry
+from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.storage.given_up import find_former_directory
 from novacron.vm.storage.pool import GIVEN_UP_RECORD, LOCAL
@@ -70,7 +70,7 @@ class LostPools:
         losses = [loss for loss in self.losses() if loss.pool == name]
         if not request.dry_run:
             with trio.CancelScope(shield=True):
-                body = json.dumps({"pool": name, "given_up_at": time.time()})
+                body = json.dumps({"pool": name, "given_up_at": clock.wall()})
                 await self._records.apply(Put(GIVEN_UP_RECORD, name, None, body))
                 self._pools.give_up(name)
                 log.warning("pool %s was given up", name)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
@@ -30,6 +29,7 @@ from novacron.orchestration.host.wiring import SAVED_POOL_KIND, SavedPool, load_
 from novacron.orchestration.storage.fence_reports import FenceReports
 from novacron.orchestration.storage.pools import PoolService
 from novacron.orchestration.storage.requests import AddSharedPool
+from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError
 from novacron.vm.qemu.access import DEFAULT_USER
 from novacron.vm.storage import shared_directory
@@ -146,7 +146,7 @@ class SharedPools:
         def replace(old: SharedPool | None) -> SharedPool:
             if old is not None and old.id not in ("", id, before and before.id):
                 raise VmConflictError(what, why="it was just added with another directory")
-            return SharedPool(path=path, id=id, stamp=stamp, asked_at=time.time())
+            return SharedPool(path=path, id=id, stamp=stamp, asked_at=clock.wall())
 
         await collections.update(SHARED_POOLS, name, replace)
         await self._save(SavedPool(name=name, path=path, id=id, stamp=stamp))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -23,6 +22,7 @@ from novacron.orchestration.storage.trash_countdown import Countdown
 from novacron.orchestration.storage.trash_recovery import FolderRecovery
 from novacron.orchestration.vms.trash.entries import TrashEntry, trash_entries_of_folder
 from novacron.orchestration.vms.trash.store import pools_of_entry
+from novacron.pacing import clock
 from novacron.parsing.project_names import name_beside
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
@@ -151,7 +151,7 @@ class Trash:
         }
         left = self._countdown.seconds_left.get(entry.id)
         if left is not None and self._counted_at is not None:
-            view["expires_at"] = time.time() + left - (trio.current_time() - self._counted_at)
+            view["expires_at"] = clock.wall() + left - (trio.current_time() - self._counted_at)
         if self._pools.absence_error(pools_of_entry(entry)) is None:
             with contextlib.suppress(VmError):
                 view["used_bytes"] = await self._entry_size_bytes(entry)
@@ -264,15 +264,15 @@ class Trash:
         retention = self._store.retention_seconds
         with contained("scan the trash for unrecorded directories"):
             await self._store.adopt_unrecorded(self._may_be_shared)
-        now, clock = trio.current_time(), time.time()
+        now, wall = trio.current_time(), clock.wall()
         entries, before = self._store.entries(), self._countdown
         self._countdown = before.advanced(
-            {entry.id: entry.displaced.expires_at - clock for entry in entries},
+            {entry.id: entry.displaced.expires_at - wall for entry in entries},
             0.0 if self._counted_at is None else now - self._counted_at,
-            None if self._last_clock is None else clock - self._last_clock,
+            None if self._last_clock is None else wall - self._last_clock,
             retention,
         )
-        self._counted_at, self._last_clock = now, clock
+        self._counted_at, self._last_clock = now, wall
         self._retry_at = {id: at for id, at in self._retry_at.items() if at > now}
         if self._countdown != before:
             with contained("save the trash expiry countdown"):

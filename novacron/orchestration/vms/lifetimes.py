@@ -6,7 +6,6 @@ import contextlib
 import json
 import math
 import re
-import time
 import zlib
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -18,6 +17,7 @@ from novacron.component import JsonObject
 from novacron.database.host_records import Put
 from novacron.ml.errors import ModelUnavailableError
 from novacron.orchestration.host import Host
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
@@ -54,7 +54,7 @@ def lifetime_of(vm: Vm) -> VmLifetime:
 
 def lifetime_record(vm: Vm) -> Put:
     """Return the database change that records the lifetime of a VM being deleted now."""
-    life = lifetime_of(vm)._replace(deleted_at=time.time())
+    life = lifetime_of(vm)._replace(deleted_at=clock.wall())
     slot = zlib.crc32(vm.id.encode()) % MAX_LIFETIME_RECORDS
     return Put("life", str(slot), None, json.dumps(life._asdict()))
 
@@ -74,7 +74,7 @@ def classify_lifetimes(lives: Iterable[VmLifetime]) -> dict[VmLifetime, tuple[in
     from novacron.placement.lifetimes import kind_of
 
     series: dict[str, deque[float]] = defaultdict(deque)
-    found, now = {}, time.time()
+    found, now = {}, clock.wall()
     for life in sorted(lives, key=lambda life: life.created_at):
         before = series[re.sub(r"\d", "", life.name.lower())]
         while before and before[0] < life.created_at - SERIES_SECONDS:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from functools import partial
@@ -31,7 +30,7 @@ from novacron.orchestration.vms.views import (
     live_restore_view,
     summary,
 )
-from novacron.pacing import stalls
+from novacron.pacing import clock, stalls
 from novacron.parsing.project_names import name_beside
 from novacron.tasks import conditions
 from novacron.tasks.queue import Task
@@ -139,7 +138,7 @@ class VmService:
             "secure_boot_warning": warning,
             "live_restore": live_restore_view(vm, self._live_restores.loaded),
             "live_import": imports.view(vm) if imports else live_import_view(vm, is_down),
-            "possible_loss_seconds": copied_at and max(0.0, time.time() - copied_at),
+            "possible_loss_seconds": copied_at and max(0.0, clock.wall() - copied_at),
             "growth": await self.growth.view(vm),
             "images": images_view(vm, self._inventory.images),
         }

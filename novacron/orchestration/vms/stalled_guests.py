@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-import time
 from collections.abc import AsyncIterator, Collection
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -21,7 +20,7 @@ from novacron.orchestration.frame.watches import watch_events
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.hooks import Hooks
-from novacron.pacing import stalls
+from novacron.pacing import clock, stalls
 from novacron.pacing.retry import backoff_delay
 from novacron.tasks.kinds import holding_of
 from novacron.tasks.queue import Task
@@ -123,7 +122,7 @@ class StalledGuests:
         attempts = self._attempts.setdefault(guest, _Attempts())
         attempts.incomplete |= {disk.name for disk in disks if disk.restoring}
         pools = {disk.pool for disk in disks}
-        self.failed_at.setdefault(vm.id, {}).update(dict.fromkeys(pools, time.time()))
+        self.failed_at.setdefault(vm.id, {}).update(dict.fromkeys(pools, clock.wall()))
         return pools
 
     async def _reconcile(self, id: VmId) -> float | None:

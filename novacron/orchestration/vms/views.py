@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Never, cast
 
 from novacron.orchestration.host.hooks import LiveRestores
 from novacron.orchestration.host.power import VmPower
+from novacron.pacing import clock
 from novacron.parsing.project_names import project_of
 from novacron.tasks.kinds import holding_of
 from novacron.vm.devices.boot_order import boot_name
@@ -72,7 +72,7 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.Vm
             port_view(port) for nic in vm.nics if nic.kind != "bridge" for port in nic.publish
         ],
         "networks": list(dict.fromkeys(nic.network for nic in vm.nics if nic.network)),
-        "uptime_seconds": None if started is None else max(0.0, time.time() - started),
+        "uptime_seconds": None if started is None else max(0.0, clock.wall() - started),
         "started_at": started,
         "pid": guest.process.pid if guest else None,
         "accelerator": accelerator if guest else None,

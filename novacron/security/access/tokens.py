@@ -9,7 +9,6 @@ from __future__ import annotations
 import base64
 import contextlib
 import logging
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar
@@ -19,6 +18,7 @@ from novacron.durable import remove_durably
 from novacron.errors import SecurityError
 from novacron.files import documents
 from novacron.observe import Counter
+from novacron.pacing import clock
 from novacron.security.access import token_policy
 from novacron.security.access.resources import UNRESTRICTED, is_restricted
 from novacron.security.access.roles import Principal, Role
@@ -86,7 +86,7 @@ class TokenFile(ABC, Generic[T]):
     kind: ClassVar[str]
     corrupt_file_remedy: ClassVar[str]
 
-    def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
+    def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = clock.wall) -> None:
         self.path = directory.secrets / self.file_name
         self._now = now
         # One tuple, replaced atomically: the event loop and a worker thread may both update it, and
@@ -172,7 +172,7 @@ class NodeTokens(TokenFile[Token]):
     kind = "API token"
     corrupt_file_remedy = "restore the file from a backup, or start the node to quarantine it and create a new admin token"
 
-    def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
+    def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = clock.wall) -> None:
         super().__init__(directory, now=now)
         self.admin_path = directory.secrets / "admin.token"
         self._directory = directory

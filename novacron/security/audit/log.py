@@ -14,7 +14,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -24,6 +23,7 @@ from novacron.files import documents
 from novacron.files.disk_full import has_been_ready, is_disk_full
 from novacron.files.disk_reserve import REMEDY, WRITE_RETRIES, make_room
 from novacron.observe import Counter
+from novacron.pacing import clock
 from novacron.security.access.policy import FREES_SPACE
 from novacron.security.audit.denials import DenialBudget
 from novacron.security.audit.head import AuditHead
@@ -76,7 +76,7 @@ class AuditLog:
         *,
         keep_files: int = 0,
         keep_days: int = 0,
-        now: Callable[[], float] = time.time,
+        now: Callable[[], float] = clock.wall,
     ) -> None:
         """Configure the log; see :func:`retention.find_expired` for the retention arguments."""
         self.directory = directory.audit
@@ -105,7 +105,7 @@ class AuditLog:
         cls,
         settings: SecuritySettings,
         directory: DataDirectory,
-        now: Callable[[], float] = time.time,
+        now: Callable[[], float] = clock.wall,
     ) -> AuditLog:
         """Create the audit log from the security settings."""
         limits = {"keep_files": settings.audit_keep_files, "keep_days": settings.audit_keep_days}
@@ -229,12 +229,12 @@ class AuditLog:
         Raises AuditUnavailableError like :meth:`append`; the request is still denied.
         """
         await self.flush_denials()
-        if self._denials.admit(source, time.monotonic()):
+        if self._denials.admit(source, clock.monotonic()):
             await self.append(action, actor, target, "denied", source, details)
 
     async def flush_denials(self) -> None:
         """Write the summary of suppressed denials if due; if that raises, carry the count over."""
-        now = time.monotonic()
+        now = clock.monotonic()
         if not self._denials.is_summary_due(now):
             return
         summary = self._denials.pop_summary()

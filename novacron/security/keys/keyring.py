@@ -14,12 +14,12 @@ from __future__ import annotations
 
 import os
 import secrets
-import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from novacron.data_directory import DataDirectory
 from novacron.files import documents
+from novacron.pacing import clock
 from novacron.security.errors import KeyringError
 from novacron.security.keys.keyring_file import DataKey
 from novacron.security.keys.master import Pkcs11Options
@@ -59,7 +59,7 @@ class Keyring(StoredKeyring):
         *,
         options: Pkcs11Options | None = None,
         environ: Mapping[str, str] | None = None,
-        now: Callable[[], float] = time.time,
+        now: Callable[[], float] = clock.wall,
     ) -> None:
         super().__init__(directory, reference, options=options, environ=environ)
         self._rotation_seconds = rotation_days * _DAY_SECONDS
@@ -72,7 +72,7 @@ class Keyring(StoredKeyring):
         directory: DataDirectory,
         *,
         retry_pin: bool = False,
-        now: Callable[[], float] = time.time,
+        now: Callable[[], float] = clock.wall,
     ) -> Keyring:
         """Create an unopened keyring from the security settings."""
         options = Pkcs11Options.from_settings(settings, directory, retry_pin)

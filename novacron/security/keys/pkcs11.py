@@ -26,6 +26,7 @@ from typing import Any
 from novacron.durable import remove_durably
 from novacron.files import documents
 from novacron.log.redaction import mask
+from novacron.pacing import clock
 from novacron.security.errors import SecretReferenceError
 from novacron.security.keys.master import MasterKey, Pkcs11Options, Slot, decode_sealed_key
 from novacron.security.keys.pkcs11_failures import error_from_response, is_retryable
@@ -126,11 +127,11 @@ class Pkcs11Client:
             "path": [entry for entry in sys.path if os.path.isabs(entry)],
             "deadline": options.timeout_seconds + _KILL_GRACE_SECONDS,
         }
-        deadline = time.monotonic() + options.timeout_seconds
+        deadline = clock.monotonic() + options.timeout_seconds
         response = self._run_request_in_subprocess(request)
         for pause in _RETRY_DELAYS_SECONDS:
             # Never retry key generation: the first attempt may have succeeded.
-            if write or not is_retryable(response) or time.monotonic() >= deadline:
+            if write or not is_retryable(response) or clock.monotonic() >= deadline:
                 break
             time.sleep(pause)
             response = self._run_request_in_subprocess(request)

@@ -11,7 +11,6 @@ from __future__ import annotations
 import contextlib
 import ssl
 import threading
-import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
@@ -20,6 +19,7 @@ from novacron.data_directory import DataDirectory
 from novacron.files import documents
 from novacron.files.disk_full import is_disk_full
 from novacron.observe import Counter, Gauge
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.security.errors import (
     CertificateError,
@@ -70,7 +70,7 @@ class Certificates:
         names: Sequence[str],
         *,
         seeds: Sequence[str] = (),
-        now: Callable[[], float] = time.time,
+        now: Callable[[], float] = clock.wall,
     ) -> None:
         self.seeds = seeds
         self._directory = directory

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 import re
-import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from cryptography import x509
@@ -15,6 +14,7 @@ from cryptography import x509
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
 from novacron.files import documents
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.security.errors import (
     CertificateError,
@@ -111,7 +111,7 @@ class CertificateIssuer:
         revocations: Revocations,
         node_id: str,
         *,
-        now: Callable[[], float] = time.time,
+        now: Callable[[], float] = clock.wall,
     ) -> None:
         self.directory = directory
         self.settings = settings

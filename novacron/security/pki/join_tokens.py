@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import hmac
 import re
-import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -18,6 +17,7 @@ from novacron.environment.identity import UUID
 from novacron.errors import SecurityError
 from novacron.files import documents
 from novacron.observe import Counter
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.security.access.roles import Principal, Role
 from novacron.security.access.token_policy import (
@@ -145,7 +145,7 @@ class JoinTokens(TokenFile[JoinToken]):
         "move the file elsewhere, which invalidates its tokens, and create new ones"
     )
 
-    def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
+    def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = clock.wall) -> None:
         super().__init__(directory, now=now)
         self._guesses: dict[str, int] = {}
 

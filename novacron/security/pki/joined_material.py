@@ -7,7 +7,6 @@ runs (:mod:`novacron.cluster.trust.component`); if it has expired, :mod:`.late_r
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
 from novacron.files import documents
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.security.errors import CertificateError, CertificateExpiredError, NotAuthorityError
 from novacron.security.keys.references import read_secret_file, register
@@ -79,7 +79,7 @@ class JoinedMaterial(MaterialSource):
         node_id: str,
         names: Sequence[str],
         joined: JoinRecord,
-        now: Callable[[], float] = time.time,
+        now: Callable[[], float] = clock.wall,
     ) -> None:
         super().__init__(directory, settings, node_id, now)
         more = map(canonical_name, joined.names)

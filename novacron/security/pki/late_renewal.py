@@ -12,7 +12,6 @@ import contextlib
 import json
 import random
 import socket
-import time
 from collections.abc import Generator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from typing import Any, Final
@@ -22,6 +21,7 @@ from cryptography import x509
 from novacron.durable import remove_durably
 from novacron.errors import NovaCronError
 from novacron.files import documents
+from novacron.pacing import clock
 from novacron.parsing.address import is_address, split_address
 from novacron.record import Record
 from novacron.security.errors import CertificateError, RenewalPendingError, RequestRefusedError
@@ -113,7 +113,7 @@ def renew_through_peers(
         )
     register(key)
     line = LATE_RENEWAL_PREAMBLE + json.dumps(build_request(source, key)._asdict()).encode() + b"\n"
-    deadline = time.monotonic() + TOTAL_TIMEOUT_SECONDS
+    deadline = clock.monotonic() + TOTAL_TIMEOUT_SECONDS
     answers: list[str] = []
     with contextlib.closing(_connections(_peer_addresses(source, seeds))) as connections:
         for address, connection in connections:
@@ -171,11 +171,11 @@ def _connections(addresses: Sequence[str]) -> Generator[tuple[str, socket.socket
 
 def _exchange(connection: socket.socket, line: bytes, deadline: float) -> dict[str, Any]:
     """Send the request and return the response, or raise RequestRefusedError."""
-    deadline, received = min(deadline, time.monotonic() + RESPONSE_TIMEOUT_SECONDS), b""
+    deadline, received = min(deadline, clock.monotonic() + RESPONSE_TIMEOUT_SECONDS), b""
     try:
         connection.sendall(line)
         while not received.endswith(b"\n") and len(received) <= MAX_RESPONSE_BYTES:
-            connection.settimeout(max(deadline - time.monotonic(), 0.001))
+            connection.settimeout(max(deadline - clock.monotonic(), 0.001))
             if not (more := connection.recv(65536)):
                 break
             received += more

@@ -7,12 +7,12 @@ the first node's own certificate once the cluster has voters.
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any
 
 from novacron.data_directory import DataDirectory
 from novacron.files import documents
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.security.errors import CertificateError
 from novacron.security.storage import file_lock, read_document, read_record, write_document
@@ -107,7 +107,7 @@ def prune_expired(entries: Collection[IssuedCertificate], now: float) -> list[Is
 class Ledger:
     """The file of issued and revoked certificates. All methods block."""
 
-    def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
+    def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = clock.wall) -> None:
         self.path = directory.pki / "issued.json"
         self._lock_path = directory.pki / "issued.lock"
         self._now = now

@@ -9,7 +9,6 @@ period checked. The cache needs no protection: anyone who can write it can also 
 from __future__ import annotations
 
 import hashlib
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from pathlib import Path
@@ -19,6 +18,7 @@ from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import write_atomically
 from novacron.files import documents
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.security.pki.trust_bundle import TrustBundle
 from novacron.security.pki.trust_bundle import read as read_bundle
@@ -67,7 +67,7 @@ class MaterialSource(ABC):
         directory: DataDirectory,
         settings: SecuritySettings,
         node_id: str,
-        now: Callable[[], float] = time.time,
+        now: Callable[[], float] = clock.wall,
     ) -> None:
         self.directory = directory
         self.settings = settings

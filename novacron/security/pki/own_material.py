@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
+from novacron.pacing import clock
 from novacron.security.errors import CertificateError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.references import read_secret_file, register
@@ -35,7 +35,7 @@ class OwnMaterial(MaterialSource):
         node_id: str,
         keyring: Keyring,
         names: Sequence[str],
-        now: Callable[[], float] = time.time,
+        now: Callable[[], float] = clock.wall,
     ) -> None:
         super().__init__(directory, settings, node_id, now)
         self._keyring = keyring

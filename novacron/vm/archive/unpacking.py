@@ -6,7 +6,6 @@ import contextlib
 import io
 import re
 import tarfile
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -14,6 +13,7 @@ from typing import BinaryIO
 
 import trio
 
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.archive.installation import (
@@ -81,7 +81,7 @@ async def unpack(
         index = await trio.to_thread.run_sync(_read_contents, received.path, name)
         sizes = {member: size for member, (_, size) in index.members.items()}
         extract = partial(_extract, received.path, index, name=name, progress=progress)
-        contents = Contents(index.vm, sizes, index.sums, index.origins, time.time())
+        contents = Contents(index.vm, sizes, index.sums, index.origins, clock.wall())
         layout = await choose_pools(pools, pool, contents, f"the VM in {name}", needed)
         return await install(pools, layout, id, name, contents, adapt, extract)
     finally:
@@ -94,7 +94,7 @@ async def preview(pools: Pools, spec: bytes, pool: PoolChoice, id: str) -> tuple
     vm, origins = await trio.to_thread.run_sync(decode_vm_spec_json, spec, "the archive")
     members = [*map(disk_member_name, registry.writable_disks(vm)), *media_member_names(vm)]
     sizes, sums = dict.fromkeys(members, 0), dict.fromkeys(members, "0" * 64)
-    contents = Contents(vm, sizes, sums, origins, time.time())
+    contents = Contents(vm, sizes, sums, origins, clock.wall())
     layout = await choose_pools(pools, pool, contents, vm.name, 0)
     return vm, relocate_vm(contents, layout, id, "the archive", id)[0]
 

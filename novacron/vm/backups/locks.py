@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from datetime import datetime
 from typing import Final
@@ -17,6 +16,7 @@ from typing import Final
 import trio
 
 from novacron.egress.outbound import format_utc
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.vm.backups.messages import undeleted_error
 from novacron.vm.backups.processes import NoCopies, Process, ProcessCopies, Processes, State
@@ -37,7 +37,7 @@ class Lock(Record):
 
     @property
     def is_expired(self) -> bool:
-        return 0 < self.renewed_at < time.time() - EXPIRY_SECONDS
+        return 0 < self.renewed_at < clock.wall() - EXPIRY_SECONDS
 
 
 class Holder(Record):

@@ -9,13 +9,13 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, Literal, Protocol
 
 from novacron.durable import make_directory
 from novacron.files.stored import Stored, new_id
+from novacron.pacing import clock
 
 State = Literal["running", "ended", "unknown"]
 CLOCK_STEP_SECONDS: Final = 5.0
@@ -72,7 +72,7 @@ class Processes:
             identity = _identity(pid)
         if not identity:
             return None
-        name, host, now = new_id(), socket.gethostname(), time.time()
+        name, host, now = new_id(), socket.gethostname(), clock.wall()
         process = Process(target=target, host=host, pid=pid, started_at=now, identity=identity)
         # On a full disk, only the copy remains.
         with contextlib.suppress(OSError):

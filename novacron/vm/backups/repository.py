@@ -6,13 +6,13 @@ import contextlib
 import json
 import re
 import subprocess
-import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
 import trio
 
+from novacron.pacing import clock
 from novacron.vm.backups import reserve
 from novacron.vm.backups.index import TAG, Backup, Index
 from novacron.vm.backups.messages import damaged_error, undeleted_error
@@ -258,7 +258,7 @@ class Repository:
                 f"cannot free space in backup target {self.name}", index.unreadable[0]
             )
         spared = await held() if held else set()
-        garbage = [one for one in index.garbage(backups, time.time()) if one.name not in spared]
+        garbage = [one for one in index.garbage(backups, clock.wall()) if one.name not in spared]
         await self._forget([file.snapshot for file in garbage], locks=locks)
         return bool(backups or garbage)
 

@@ -18,6 +18,7 @@ from xml.etree import ElementTree
 
 from novacron.egress import outbound, proxies
 from novacron.egress.tls import client_context
+from novacron.pacing import clock
 from novacron.parsing.address import is_loopback
 
 TIMEOUT_SECONDS: Final = 20.0
@@ -149,7 +150,7 @@ class S3Bucket:
         return outbound.connect(host, port, self._tls, proxy, TIMEOUT_SECONDS)
 
     def _sign(self, request: str, body: bytes) -> dict[str, str]:
-        now, digest = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), _sha256(body)
+        now, digest = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(clock.wall())), _sha256(body)
         headers = {"host": self._url.netloc, "x-amz-content-sha256": digest, "x-amz-date": now}
         names, lines = ";".join(headers), "".join(f"{k}:{v}\n" for k, v in headers.items())
         scope = f"{now[:8]}/{self._region}/s3/aws4_request"

@@ -16,7 +16,6 @@ import select
 import socket
 import struct
 import sys
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -24,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 import novacron
 from novacron import __version__
 from novacron.errors import NovaCronError
+from novacron.pacing import clock
 from novacron.system import exits
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.networks import messages, tap
@@ -64,7 +64,7 @@ class Server:
         versions = list(map(file_version, sources))
         if self._path.with_name(messages.SAVED_STATE).exists():
             self._guest_networks().restore()
-        last_work = time.monotonic()
+        last_work = clock.monotonic()
         while True:
             if linger_seconds is not None and file_id(self._path) != self._socket_id:
                 log.info("exiting: %s was deleted", self._path)
@@ -73,10 +73,10 @@ class Server:
                 return
             timeout = self._repair_if_due()
             if timeout is not None:
-                last_work = time.monotonic()
+                last_work = clock.monotonic()
             elif linger_seconds is not None:
                 timeout = SOCKET_CHECK_SECONDS
-                if time.monotonic() - last_work >= linger_seconds:
+                if clock.monotonic() - last_work >= linger_seconds:
                     self._path.unlink()
                     return
             watched = self._reconciler.sockets() if self._reconciler else []
@@ -86,7 +86,7 @@ class Server:
                     return  # the client tries again
                 with contextlib.suppress(OSError), self._listener.accept()[0] as connection:
                     self._serve_one(connection)
-                last_work = time.monotonic()
+                last_work = clock.monotonic()
 
     def _guest_networks(self) -> Reconciler:
         from novacron.vm.networks.kernel.reconciler import Reconciler

@@ -6,13 +6,12 @@ import grp
 import os
 import pwd
 import stat
-import time
 from contextlib import suppress
 from pathlib import Path
 
 import trio
 
-from novacron.pacing import stalls
+from novacron.pacing import clock, stalls
 from novacron.record import Record
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.launcher import PROGRAM, Launcher
@@ -69,7 +68,7 @@ async def _probe_again(found: Accelerator, launcher: Launcher) -> Accelerator:
 
 
 def _host_is_booting() -> bool:
-    return time.clock_gettime(time.CLOCK_BOOTTIME) < HOST_BOOT_SECONDS
+    return clock.boot() < HOST_BOOT_SECONDS
 
 
 async def _expects_kvm(launcher: Launcher) -> bool:

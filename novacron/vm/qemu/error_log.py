@@ -6,6 +6,8 @@ import os
 import time
 from pathlib import Path
 
+from novacron.pacing import clock
+
 FILE_NAME = "qemu.log"
 RUN_MARK = "--- QEMU starts"
 TAIL_BYTES = 64 * 1024
@@ -17,7 +19,9 @@ def mark_run(directory: Path) -> None:
     """Append a start marker to qemu.log, so that older errors are ignored. Blocks."""
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
     with open(os.open(directory / FILE_NAME, flags, 0o600), "w") as log:
-        log.write(f"{RUN_MARK} at {time.strftime('%Y-%m-%d %H:%M:%S %z')}\n")
+        log.write(
+            f"{RUN_MARK} at {time.strftime('%Y-%m-%d %H:%M:%S %z', time.localtime(clock.wall()))}\n"
+        )
 
 
 def _latest_lines(directory: Path) -> list[str]:

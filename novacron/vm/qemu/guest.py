@@ -7,7 +7,6 @@ import logging
 import math
 import os
 import signal
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -15,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from novacron.component import JsonObject
-from novacron.pacing import stalls
+from novacron.pacing import clock, stalls
 from novacron.pacing.retry import backoff_delay
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
@@ -387,13 +386,13 @@ class Guest:
     @property
     def started_at(self) -> float:
         """When the guest was started, on any node, in seconds since the epoch."""
-        return time.time() - self.process_seconds - self.earlier_seconds
+        return clock.wall() - self.process_seconds - self.earlier_seconds
 
     @property
     def process_seconds(self) -> float:
         """The age of the QEMU process, in seconds."""
         ticks = os.sysconf("SC_CLK_TCK")
-        return time.clock_gettime(time.CLOCK_BOOTTIME) - self.process.started / ticks
+        return clock.boot() - self.process.started / ticks
 
     async def wait_connected(self, timeout_seconds: float) -> None:
         """Wait until the monitor responds or QEMU exits. Raises VmUnresponsiveError on timeout."""

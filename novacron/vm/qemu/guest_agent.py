@@ -11,7 +11,6 @@ import ipaddress
 import json
 import math
 import secrets
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -20,7 +19,7 @@ from typing import Any, TypeVar
 import trio
 
 from novacron.component import JsonObject
-from novacron.pacing import stalls
+from novacron.pacing import clock, stalls
 from novacron.pacing.retry import backoff_delays
 from novacron.record import Record
 from novacron.system.unix_sockets import connect
@@ -111,7 +110,7 @@ class GuestAgent:
         """Set the guest's clock to the host's. Raises as :meth:`call`."""
         async with self._session(TIMEOUT_SECONDS) as session:
             # Read only now: the wait for the agent may have been long.
-            await session.request("guest-set-time", {"time": time.time_ns()})
+            await session.request("guest-set-time", {"time": clock.wall_ns()})
 
     async def run(
         self,

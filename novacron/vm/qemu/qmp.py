@@ -5,7 +5,6 @@ from __future__ import annotations
 import array
 import json
 import socket
-import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
@@ -13,7 +12,7 @@ from typing import Any
 import trio
 
 from novacron.component import JsonObject
-from novacron.pacing import stalls
+from novacron.pacing import clock, stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.system.unix_sockets import connect
 from novacron.vm.errors import VmError, VmUnresponsiveError
@@ -240,7 +239,7 @@ def _age_seconds(event: JsonObject) -> float:
     """Return how long ago QEMU emitted an event, or 0 if its timestamp is implausible."""
     match event.get("timestamp"):
         case {"seconds": int(seconds), "microseconds": int(microseconds)}:
-            age_microseconds = time.time_ns() // 1000 - seconds * 10**6 - microseconds
+            age_microseconds = clock.wall_ns() // 1000 - seconds * 10**6 - microseconds
             if 0 <= age_microseconds <= MAX_EVENT_AGE_SECONDS * 10**6:
                 return age_microseconds / 1e6
     return 0.0

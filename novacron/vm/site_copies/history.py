@@ -17,7 +17,6 @@ import contextlib
 import errno
 import sqlite3
 import threading
-import time
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
@@ -29,6 +28,7 @@ from typing import Final
 import zstandard
 
 from novacron.durable import fsync_directory, make_directory
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.system.system_calls import start_writeback
 from novacron.vm.site_copies import clusters
@@ -192,7 +192,7 @@ class History:
             with self._base(self._unsynced.pop()) as base:
                 base.sync()
         db.commit()
-        self._saved_at = time.monotonic()
+        self._saved_at = clock.monotonic()
 
     def save(self) -> None:
         """Make what has arrived durable, so that the next round need not send it again."""
@@ -348,7 +348,7 @@ class History:
                     [(part, first + at, seq, pack(blocks[at])) for at in clusters.places_in(mask)],
                 )
                 _set_digest(db, part, number, seq, digest)
-            if time.monotonic() > self._saved_at + CHECKPOINT_SECONDS:
+            if clock.monotonic() > self._saved_at + CHECKPOINT_SECONDS:
                 self._save(db)
         # Outside the lock, since this waits while the disk is busy.
         with contextlib.suppress(OSError):  # The flush of the commit reports it.
@@ -359,7 +359,7 @@ class History:
         text = zlib.compress(manifest.model_dump_json().encode())
         with self._locked() as db:
             seq = self._unfinished(db)
-            facts = time.time(), manifest.taken_at, manifest.frozen, changed_bytes
+            facts = clock.wall(), manifest.taken_at, manifest.frozen, changed_bytes
             row = [seq, manifest.id, *facts, text]
             db.execute("INSERT INTO rounds VALUES (?, ?, ?, ?, ?, ?, ?)", row)
             for part, id in zip(manifest.parts, parts, strict=True):

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
-import time
 from math import inf
 from pathlib import Path
 from typing import Final
+
+from novacron.pacing import clock
 
 RESCAN_SECONDS: Final = 60.0
 """Other nodes write to a shared pool too."""
@@ -32,12 +33,12 @@ class Usage:
         return total
 
     def total_bytes(self) -> int:
-        if time.monotonic() > self._scanned_at + RESCAN_SECONDS:
+        if clock.monotonic() > self._scanned_at + RESCAN_SECONDS:
             for directory in {
                 *self._bytes.copy(),
                 *(Path(one[0]) for one in os.walk(self._directory)),
             }:
                 if not self.measure(directory):
                     self._bytes.pop(directory, None)
-            self._scanned_at = time.monotonic()
+            self._scanned_at = clock.monotonic()
         return sum(self._bytes.copy().values())

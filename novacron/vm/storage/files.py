@@ -6,7 +6,6 @@ import contextlib
 import errno
 import os
 import shutil
-import time
 from collections.abc import AsyncIterator, Iterable, Iterator
 from functools import partial
 from pathlib import Path
@@ -15,7 +14,7 @@ import trio
 
 from novacron.durable import remove_durably
 from novacron.files.hung_mounts import run_or_abandon
-from novacron.pacing import stalls
+from novacron.pacing import clock, stalls
 from novacron.vm.errors import VmCapacityError, VmNotFoundError, VmUnavailableError
 from novacron.vm.storage.pool import Pool, finish_file, move_into_place
 from novacron.vm.storage.pools import Pools
@@ -92,7 +91,7 @@ def remove_old_files(directory: Path, age_seconds: float) -> None:
     """Delete the files that were not modified for that long, as unused copies of images. Blocks."""
     for path in directory.glob("*"):
         with contextlib.suppress(OSError):
-            if path.stat().st_mtime < time.time() - age_seconds:
+            if path.stat().st_mtime < clock.wall() - age_seconds:
                 path.unlink()
 
 

@@ -359,9 +359,9 @@ async def test_logins_of_a_single_node_expire_end_and_outlast_a_restart(
 
         login = (await ada.ok("GET /whoami"))["login"]
         assert login["expires_at"] - login["created_at"] == pytest.approx(7200)
-        later = SimpleNamespace(time=lambda: time.time() + 7200)
+        later = SimpleNamespace(wall=lambda: time.time() + 7200)
         for module in (checks, ledger):
-            monkeypatch.setattr(module, "time", later)
+            monkeypatch.setattr(module, "clock", later)
         assert await ada.code("GET /whoami") == ENDED
         await guest.log_in("ada")
         assert len(services_of(node).accounts.view(LOGINS)) == 1, "ended logins are purged"

@@ -141,10 +141,7 @@ async def test_the_status_has_the_kernels_boot_id(node):
 
 
 def test_a_containers_uptime_begins_with_its_first_process(tmp_path: Path, monkeypatch):
-    monkeypatch.setattr(
-        "novacron.environment.host_boot.time",
-        SimpleNamespace(CLOCK_BOOTTIME=7, clock_gettime=lambda clock: 500.0),
-    )
+    monkeypatch.setattr("novacron.environment.host_boot.clock", SimpleNamespace(boot=lambda: 500.0))
     assert host_uptime_seconds(HostFiles(str(tmp_path))) == 500
     (tmp_path / "proc/1").mkdir(parents=True)
     (tmp_path / "proc/1/stat").write_text(

@@ -37,7 +37,7 @@ def _skew_clock(seconds: int) -> None:
     from novacron.vm.backups import processes
 
     # restic's locks have the true time, and are compared with the start of its process.
-    processes.time = SimpleNamespace(time=time.time)
+    processes.clock = SimpleNamespace(wall=time.time)
     true_ns = time.time_ns
     time.time_ns = lambda: true_ns() + seconds * 10**9
     time.time = lambda: time.time_ns() / 1e9

@@ -26,8 +26,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def calendar(monkeypatch):
-    found = SimpleNamespace(days=0, time=lambda: time.time() + found.days * 86400)
-    monkeypatch.setattr(runner, "time", found)
+    found = SimpleNamespace(days=0, wall=lambda: time.time() + found.days * 86400)
+    monkeypatch.setattr(runner, "clock", found)
     # verification_runner copies both constants on import, so it is imported above, before the
     # patches. Otherwise later tests would inherit the patched values.
     assert verification_runner.POLL_INTERVAL_SECONDS == runner.POLL_INTERVAL_SECONDS
@@ -236,7 +236,7 @@ async def test_a_retention_that_waits_for_a_lock_is_not_started_again(
 
 
 async def test_a_clock_that_was_ahead_does_not_date_later_backups(a, calendar, monkeypatch):
-    monkeypatch.setattr(creation, "time", calendar)
+    monkeypatch.setattr(creation, "clock", calendar)
     await create(a, "db", start=False)
     await set_schedule(a, all=True, keep_last=1)
     for calendar.days in (400, 1):

@@ -164,7 +164,7 @@ async def test_a_schedule_does_not_verify_a_backup_from_a_clock_that_was_far_ahe
     a, calendar, monkeypatch
 ):
     for module in (creation, verification_runner):
-        monkeypatch.setattr(module, "time", calendar)
+        monkeypatch.setattr(module, "clock", calendar)
     a.stop_work("verify backups by schedule")
     await create(a, "db", start=False)
     calendar.days = 1000
@@ -179,7 +179,7 @@ async def test_a_schedule_does_not_verify_a_backup_from_a_clock_that_was_far_ahe
 
 async def test_a_paused_schedule_does_not_verify(a, calendar, monkeypatch):
     for module in (creation, verification_runner):
-        monkeypatch.setattr(module, "time", calendar)
+        monkeypatch.setattr(module, "clock", calendar)
     a.stop_work("verify backups by schedule")
     await create(a, "db", start=False)
     await set_schedule(a, all=True, verify="daily")
@@ -196,7 +196,7 @@ async def test_a_schedule_verifies_weekly_and_damage_stands_until_a_verification
     members, a, b, calendar, tmp_path, monkeypatch, nursery
 ):
     for module in (creation, verification_runner):
-        monkeypatch.setattr(module, "time", calendar)
+        monkeypatch.setattr(module, "clock", calendar)
     monkeypatch.setattr("novacron.vm.backups.index.MAX_CLOCK_SKEW_SECONDS", 30 * 86400)
     monkeypatch.setattr(verification_runner, "POLL_INTERVAL_SECONDS", 0.05)
     monkeypatch.setattr(verification_runner, "RETRY_SECONDS", 0.0)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import trio
 
-from novacron.cluster.fence.heartbeat import boot_time
+from novacron.pacing import clock
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.guards import Guard
 from novacron.vm.qemu.launcher import Child, Launch, Launcher
@@ -69,7 +69,7 @@ class Guarded:
         os.close(os.open(self.launcher.run_root / child.id / "request", os.O_WRONLY))
 
     async def freeze(self, *children: Child) -> None:
-        await self.launcher.set_watchdog([child.id for child in children], boot_time() - 1)
+        await self.launcher.set_watchdog([child.id for child in children], clock.boot() - 1)
         await until(lambda: all(processes.is_frozen(child.pid) for child in children))
 
     def notify(self, id: str, generation: int = GENERATION + 1) -> None:

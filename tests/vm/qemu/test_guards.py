@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from novacron.cluster.fence.heartbeat import boot_time
+from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.guards import Guard
@@ -94,7 +94,7 @@ async def test_a_frozen_guarded_process_continues_only_with_a_new_deadline(launc
     assert processes.is_frozen(child.pid)
     os.kill(child.pid, signal.SIGCONT)
     await until(lambda: processes.is_frozen(child.pid))
-    await launcher.set_watchdog(["vm"], boot_time() + 1000)
+    await launcher.set_watchdog(["vm"], clock.boot() + 1000)
     assert not processes.is_frozen(child.pid)
 
 
@@ -159,7 +159,7 @@ async def test_only_a_newer_notice_kills_and_only_a_frozen_process(launcher, gua
     alive = {one.id for one in await launcher.children() if not one.ended}
     assert alive == {"running", "own", "elsewhere"}
     await guarded.freeze(own)
-    await launcher.set_watchdog(["running"], boot_time())
+    await launcher.set_watchdog(["running"], clock.boot())
     await wait_ended(running)
 
 

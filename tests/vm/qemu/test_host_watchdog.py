@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from novacron.cluster.fence.heartbeat import boot_time
 from novacron.orchestration.checks.doctor.host_watchdog import check_host_watchdog, is_applicable
+from novacron.pacing import clock
 from novacron.vm.qemu import host_watchdog
 from novacron.vm.qemu.host_watchdog import HostWatchdog, WatchdogDevice
 from novacron.vm.qemu.launcher import Child
@@ -105,7 +105,7 @@ async def test_a_lapsed_lease_without_a_hanging_write_resets_nobody(device, watc
 
 async def test_the_feed_is_withheld_while_a_lapsed_process_is_in_a_call(device, watchdog, guarded):
     await arm(device, watchdog)
-    child = await guarded.start_hanging(cover=True, deadline=boot_time() + 1000)
+    child = await guarded.start_hanging(cover=True, deadline=clock.boot() + 1000)
     assert await device.next_feed() == "."
     await guarded.freeze(child)
     device.read()
@@ -119,7 +119,7 @@ async def test_the_feed_is_withheld_while_a_lapsed_process_is_in_a_call(device, 
     assert device.read() == ""
     await assert_withheld(device, 2)
 
-    await device.launcher.set_watchdog(["vm"], boot_time() + 1000)
+    await device.launcher.set_watchdog(["vm"], clock.boot() + 1000)
     assert await device.next_feed() == "."
     await guarded.freeze(child)
     await assert_withheld(device, 3)
@@ -146,7 +146,7 @@ async def test_a_missing_pool_passes_no_barrier_and_a_clean_exit_needs_none(
     await device.launcher.kill("killed", signal.SIGKILL)
     await until_no_writers(device)
     await kill_from_outside(await guarded.start(cover=True))
-    await device.launcher.set_watchdog(["vm"], boot_time())
+    await device.launcher.set_watchdog(["vm"], clock.boot())
     await assert_withheld(device)
     away.rename(guarded.pool)
     await until_no_writers(device)

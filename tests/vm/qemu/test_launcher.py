@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from novacron.cluster.fence.heartbeat import boot_time
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
+from novacron.pacing import clock
 from novacron.vm.errors import (
     VmConflictError,
     VmInvalidError,
@@ -298,15 +298,17 @@ async def _until_state(child: Child, *, stopped: bool) -> None:
 async def test_a_process_stands_still_from_its_deadline_until_that_is_renewed(
     launcher: Launcher, place: Path
 ) -> None:
-    bound = await launcher.start(shell(place, "sleep 1000", bound=True, deadline=boot_time() + 0.1))
+    bound = await launcher.start(
+        shell(place, "sleep 1000", bound=True, deadline=clock.boot() + 0.1)
+    )
     free = await launcher.start(shell(place, "sleep 1000", id="free"))
     await _until_state(bound, stopped=True)
-    assert await launcher.set_watchdog(["machine", "free", "none"], boot_time() + 1000) == {
+    assert await launcher.set_watchdog(["machine", "free", "none"], clock.boot() + 1000) == {
         "machine"
     }
     assert _state(bound) != "T"
     # Another launcher in its place knows as much.
-    await launcher.set_watchdog(["machine"], boot_time() + 0.2)
+    await launcher.set_watchdog(["machine"], clock.boot() + 0.2)
     await launcher.upgrade()
     await _until_state(bound, stopped=True)
     await launcher.upgrade()

@@ -13,9 +13,9 @@ import subprocess
 import pytest
 import trio
 
-from novacron.cluster.fence.heartbeat import boot_time
 from novacron.config.vm import VmSettings
 from novacron.orchestration.checks.doctor.launcher import check_watchdog_priority
+from novacron.pacing import clock
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.launcher import PROGRAM, Launch, Launcher
@@ -68,7 +68,7 @@ async def test_a_failover_vm_survives_a_restart_and_is_fenced_throughout(unit):
     vm = await unit.vm(bound=True)
     pid = await unit.pid()
     await unit.stop(main)
-    assert await unit.launcher.set_watchdog(["vm"], boot_time() + 0.05) == {"vm"}
+    assert await unit.launcher.set_watchdog(["vm"], clock.boot() + 0.05) == {"vm"}
     await until(lambda: processes.is_frozen(vm.pid), "the freeze while the unit is stopped")
 
     unit.upgrade_program()

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import itertools
 import logging
-import time
 from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Final
@@ -32,6 +31,7 @@ from novacron.network import Network
 from novacron.network.fragments import Fragments
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.observe import Counter
+from novacron.pacing import clock
 from novacron.pacing.retry import backoff_delay, seconds_to_tick
 from novacron.protocol.session import OVERDUE_PINGS
 
@@ -68,7 +68,7 @@ class GossipExchange:
     def __init__(
         self, node: str, network: Network, changed: Callable[[str, Changes], None]
     ) -> None:
-        self.epoch = time.time_ns() // 1000
+        self.epoch = clock.wall_ns() // 1000
         self._random = Random()
         self.replica = GossipReplica(node, self.epoch, self._random, self._on_replica_change)
         self._network = network

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import json
 import threading
-import time
 from collections.abc import Collection, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -20,6 +19,7 @@ from novacron.data_directory import DataDirectory
 from novacron.durable import write_atomically
 from novacron.errors import SecurityError
 from novacron.files import documents
+from novacron.pacing import clock
 from novacron.security import Security
 from novacron.security.pki.ledger import Ledger
 
@@ -63,7 +63,7 @@ class EtcdDenyList:
                 rows = json.loads(self._seen_path.read_bytes())
                 self._seen = {f"{int(s, 16):x}": (str(node), float(at)) for s, node, at in rows}
         if known.keys() - self._seen.keys():
-            now = time.time()
+            now = clock.wall()
             seen = {serial: (node, now) for serial, node in known.items()} | self._seen
             rows = sorted(
                 ((s, node, at) for s, (node, at) in seen.items() if at > now - REMEMBER_SECONDS),
@@ -90,7 +90,7 @@ def _build_crl(serials: Iterable[str]) -> bytes:
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    now = datetime.now(UTC)
+    now = datetime.fromtimestamp(clock.wall(), UTC)
     numbers = sorted(int(serial, 16) for serial in serials)
     entries = [
         x509.RevokedCertificateBuilder().serial_number(number).revocation_date(now).build()

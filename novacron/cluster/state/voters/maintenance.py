@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from typing import Final
 
 import trio
@@ -19,6 +18,7 @@ from novacron.cluster.state.voters.eligibility import EligibilityProbe
 from novacron.cluster.state.voters.networks.supervisor import RelaySupervisor
 from novacron.cluster.state.voters.reconciler import VOTER_LIST_KEY
 from novacron.observe import Gauge
+from novacron.pacing import clock
 from novacron.pacing.retry import seconds_to_tick
 from novacron.security import Security
 
@@ -84,7 +84,7 @@ class EtcdMaintenance:
 
     async def admit_learner(self, node_id: str) -> None:
         """Let a new learner connect to this node's etcd before it appears on the voter list."""
-        self._pending_learner = node_id, time.monotonic() + UNLISTED_GRACE_SECONDS
+        self._pending_learner = node_id, clock.monotonic() + UNLISTED_GRACE_SECONDS
         await self._update_deny_list()
 
     def write_deny_list(self) -> None:
@@ -94,7 +94,7 @@ class EtcdMaintenance:
             self._node.node_id,
             *((*voter_set.nodes, *voter_set.copies) if voter_set else ()),
         }
-        if time.monotonic() < until:
+        if clock.monotonic() < until:
             allowed.add(admitted)
         self._voter.deny_list.update(allowed, self._serials)
 

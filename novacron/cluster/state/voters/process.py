@@ -15,7 +15,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -32,6 +31,7 @@ from novacron.cluster.state.voters.exit_reason import describe_exit
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_durably
 from novacron.files.disk_reserve import PIECES, make_room
+from novacron.pacing import clock
 from novacron.pacing.retry import backoff_delay
 from novacron.record import Record
 from novacron.security import Security
@@ -154,7 +154,7 @@ class EtcdProcess:
     @property
     def failure(self) -> str:
         """Why etcd cannot start or keeps exiting; empty once it stays up."""
-        stable = self.running and time.monotonic() - self._started_at > STABLE_AFTER_SECONDS
+        stable = self.running and clock.monotonic() - self._started_at > STABLE_AFTER_SECONDS
         return "" if stable else self._failure
 
     @property
@@ -290,7 +290,7 @@ class EtcdProcess:
         if self._files is None or self._files == self._current_tls_files():
             self._outdated_since = None
             return 0.0
-        now = time.monotonic()
+        now = clock.monotonic()
         if self._outdated_since is None:
             self._outdated_since = now
         return now - self._outdated_since
@@ -377,7 +377,7 @@ class EtcdProcess:
                 stdout=log,
                 stderr=log,
             )
-        self._started_at = time.monotonic()
+        self._started_at = clock.monotonic()
         self._pid = process.pid
         try:
             status = process.wait()

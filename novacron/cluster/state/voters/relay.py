@@ -34,6 +34,7 @@ from novacron.cluster.state.voters.proxy import (
     proxy_url,
 )
 from novacron.errors import NovaCronError
+from novacron.pacing import clock
 from novacron.parsing.address import join_address, split_address
 from novacron.security import Security
 from novacron.security.pki import inspection
@@ -133,7 +134,7 @@ class EtcdRelay:
 
     def _issue_certificate(self, key: ec.EllipticCurvePrivateKey, host: str | None) -> bytes:
         """Issue a certificate for *host*, or the throw-away CA's own if *host* is None."""
-        now = datetime.now(UTC)
+        now = datetime.fromtimestamp(clock.wall(), UTC)
         builder = (
             x509.CertificateBuilder()
             .issuer_name(_x509_common_name("NovaCron etcd relay"))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import os
-import time
 from array import array
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Protocol
@@ -32,6 +31,7 @@ from novacron.dwcp.hde.report import (
 )
 from novacron.dwcp.link import Coding, Have, Progress, Source, Target
 from novacron.errors import DwcpError
+from novacron.pacing import clock
 from novacron.record import Record
 
 _POLICIES: Final = ("off", "adaptive", "fixed")
@@ -280,7 +280,7 @@ def coding_fields(coding: Coding | None) -> dict[str, Any]:
 
 def _read_compression_report(info: Pointer) -> CompressionReport:
     raw, lz4, zstd = map(CodecTotals, info.chunks, info.bytes, info.wire_bytes)
-    epoch = time.time() - time.monotonic()
+    epoch = clock.wall() - clock.monotonic()
     ring = len(info.changes)
     changes = [info.changes[number % ring] for number in range(info.change_count)[-ring:]]
     return struct_to_record(

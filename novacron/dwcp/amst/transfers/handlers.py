@@ -6,7 +6,6 @@ A refusal is a normal response carrying the error, so the peer's operator sees r
 from __future__ import annotations
 
 import contextlib
-import time
 from functools import partial
 from typing import Any, Final
 
@@ -35,6 +34,7 @@ from novacron.dwcp.link import Link
 from novacron.dwcp.messages import Message, pack, unpack
 from novacron.network.errors import NotServingYetError
 from novacron.network.session import PeerSession, RequestHandler
+from novacron.pacing import clock
 
 MAX_INTERRUPTED: Final = 1000
 """Transfers waiting for their sender to resume; each holds a state directory."""
@@ -147,7 +147,7 @@ class TransferRequestHandlers:
             [], message.path, overwrite=message.overwrite, on_change=message.on_change
         )
         record = TransferRecord(
-            message.transfer.hex(), peer, time.time(), options, into=message.into
+            message.transfer.hex(), peer, clock.wall(), options, into=message.into
         )
         if found is not None:
             record = record._replace(prefix=found.record.prefix, again=True)
@@ -184,7 +184,7 @@ class TransferRequestHandlers:
             if not message.again:
                 await found.wait()  # raises the transfer's error
                 return
-        now = time.time()
+        now = clock.wall()
         options = TransferOptions(
             message.paths,
             "",

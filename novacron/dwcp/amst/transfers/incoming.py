@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import random
-import time
 from typing import Final
 
 import trio
@@ -39,6 +38,7 @@ from novacron.dwcp.errors import (
 from novacron.dwcp.link import Link
 from novacron.dwcp.messages import Message
 from novacron.errors import NovaCronError
+from novacron.pacing import clock
 from novacron.pacing.retry import Backoff
 
 DEADLINE_GRACE_SECONDS: Final = 5.0
@@ -214,7 +214,7 @@ class IncomingTransfer(Transfer):
         """Remove the transfer's partial files and journals. Needs the lock."""
         await self._close_attempt(record=False)
         record = self.record._replace(
-            state="cancelled", why="cancelled on this node", finished_at=time.time()
+            state="cancelled", why="cancelled on this node", finished_at=clock.wall()
         )
 
         def delete_transfer_state() -> None:

@@ -21,7 +21,6 @@ import os
 import re
 import shutil
 import threading
-import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -34,6 +33,7 @@ from novacron.dwcp.chunks import Descriptor
 from novacron.dwcp.errors import TargetWriteError
 from novacron.dwcp.hde import choice
 from novacron.dwcp.hde.report import CompressionReport
+from novacron.pacing import clock
 from novacron.record import Record
 
 logger = logging.getLogger("novacron.dwcp.transfers")
@@ -150,7 +150,7 @@ class IncomingStore:
             times = [directory.stat().st_mtime, *(e.stat().st_mtime for e in os.scandir(directory))]
         except OSError:
             return 0.0
-        return max(0.0, time.time() - max(times))
+        return max(0.0, clock.wall() - max(times))
 
     def state_directory(self, id: str) -> Path:
         return self._directory / id

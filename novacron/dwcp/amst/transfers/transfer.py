@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING, ClassVar, Final, Literal
@@ -21,6 +20,7 @@ from novacron.dwcp.link import Link
 from novacron.errors import NovaCronError
 from novacron.log import spans
 from novacron.observe import Counter
+from novacron.pacing import clock
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -83,7 +83,7 @@ class Transfer(ABC):
     @property
     def seconds_left(self) -> float:
         """Seconds until the deadline; infinite if there is none."""
-        return (self.options.deadline_at or math.inf) - time.time()
+        return (self.options.deadline_at or math.inf) - clock.wall()
 
     async def wait(self) -> None:
         """Wait for the transfer to end; raise :attr:`error` unless it succeeded."""
@@ -145,7 +145,7 @@ class Transfer(ABC):
         if self.ended:
             return
         if self.record.started_at is None and state in ("moving", "finishing"):
-            self.record = self.record._replace(started_at=time.time())
+            self.record = self.record._replace(started_at=clock.wall())
         self.state, self.why, self.remedy = state, why, remedy
         self._changes.unpark_all()
         self.notify()
@@ -156,7 +156,7 @@ class Transfer(ABC):
             return
         self.detach_link()
         self.counters.close()
-        self.record = self.record._replace(finished_at=time.time())
+        self.record = self.record._replace(finished_at=clock.wall())
         self.current = ""
         if state == "cancelled" and error is None:
             error = TransferCancelledError("the transfer was cancelled")
@@ -200,7 +200,7 @@ class Transfer(ABC):
 
     async def save_cancellation(self) -> None:
         """Persist a cancellation before it is reported, so that a crash cannot undo it."""
-        self._cancelled_at = time.time()
+        self._cancelled_at = clock.wall()
         await self.save()
 
     async def save(self) -> None:

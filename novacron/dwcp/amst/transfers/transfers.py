@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-import time
 from pathlib import Path
 from typing import Final
 
@@ -27,6 +26,7 @@ from novacron.dwcp.amst.transfers.store import MAX_ENDED, TransferRecord
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import PathDeniedError, SourceInvalidError, to_novacron_error
 from novacron.dwcp.messages import MAX_BODY_BYTES
+from novacron.pacing import clock
 from novacron.pacing.retry import seconds_to_tick
 
 _SAMPLE_SECONDS: Final = 0.5
@@ -84,7 +84,7 @@ class Transfers:
 
     async def _new_transfer_record(self, node: str, options: TransferOptions) -> TransferRecord:
         peer = await resolve_node(self.context.network, node)
-        return TransferRecord(secrets.token_hex(16), peer, time.time(), options)
+        return TransferRecord(secrets.token_hex(16), peer, clock.wall(), options)
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Resume stored transfers and start serving requests; raises OSError."""

@@ -14,13 +14,13 @@ import logging
 import os
 import sqlite3
 import threading
-import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from novacron.durable import make_directory
 from novacron.dwcp.hde.blocks.core import SCHEME, Block, FileStamp, Location
+from novacron.pacing import clock
 from novacron.record import Record
 
 logger = logging.getLogger("novacron.dwcp.blocks")
@@ -117,7 +117,7 @@ class BlockIndex:
             cursor = self._connection.execute(
                 "INSERT INTO files (path, size, mtime_ns, ctime_ns, inode, used_at, blocks, whole) "
                 "VALUES (?, ?, ?, ?, ?, ?, 0, 0)",
-                (path, *stamp, time.time()),
+                (path, *stamp, clock.wall()),
             )
             assert cursor.lastrowid is not None
             return cursor.lastrowid
@@ -138,7 +138,7 @@ class BlockIndex:
     def touch(self, files: Iterable[int]) -> None:
         """Mark *files* as just used."""
         self._execute_many(
-            "UPDATE files SET used_at = ? WHERE id = ?", [(time.time(), f) for f in files]
+            "UPDATE files SET used_at = ? WHERE id = ?", [(clock.wall(), f) for f in files]
         )
 
     def remove_files(self, files: Iterable[int]) -> None:

@@ -5,7 +5,6 @@ The caller has made sure that no host of that cluster can write to the pool.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
@@ -22,6 +21,7 @@ from novacron.orchestration.nodes.vm_catalog.service import VmCatalog
 from novacron.orchestration.nodes.vm_catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.nodes.vm_lookup import matches_vm
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
+from novacron.pacing import clock
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Holding, Resource, Traits
@@ -173,7 +173,7 @@ class VmAdoption:
             "node": self._own.id,
             "node_name": self._own.name,
             "generation": vm.current_generation(),
-            "changed_at": time.time(),
+            "changed_at": clock.wall(),
             "spec": vm.model_dump(mode="json"),
         }
         claimed = record.model_copy(update=update)

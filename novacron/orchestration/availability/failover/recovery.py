@@ -6,7 +6,6 @@ image locks are the second guard, and :mod:`.ownership` stops the returning node
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from functools import partial
 from itertools import starmap
@@ -43,6 +42,7 @@ from novacron.orchestration.nodes.vm_history.census import away_vms
 from novacron.orchestration.nodes.vm_history.restore_notes import notes_on_name
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.overlays import Overlays
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
@@ -402,7 +402,7 @@ class VmRecovery:
             update["taken"] = Taken(
                 node=record.node,
                 node_name=record.node_name,
-                at=time.time(),
+                at=clock.wall(),
                 locks=not plan.fenced,
                 late_writes=plan.awaited is not None,
                 awaited=plan.awaited,
@@ -413,7 +413,7 @@ class VmRecovery:
                 "node": self._own.id,
                 "node_name": self._own.name,
                 "generation": vm.current_generation(),
-                "changed_at": time.time(),
+                "changed_at": clock.wall(),
                 "spec": vm.model_dump(mode="json"),
                 "missing": False,
             }

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -23,6 +22,7 @@ from novacron.orchestration.nodes.vm_catalog.service import VmCatalog
 from novacron.orchestration.nodes.vm_history.census import away_vms
 from novacron.orchestration.nodes.vm_lookup import matches_vm
 from novacron.orchestration.vms.views import details, summary
+from novacron.pacing import clock
 from novacron.parsing.project_names import short_name
 from novacron.record import Record
 from novacron.tasks.references import as_name, find, is_name, may_be_prefix
@@ -302,7 +302,7 @@ class StrandedVms:
         with trio.move_on_after(FORECAST_SECONDS) as deadline:
             waits, outcomes = await self._foresee(records, neighbours, projects)
         expires = trio.current_time() + FORECAST_REUSE_SECONDS
-        outlook = _Outlook(time.time(), expires, waits, outcomes)
+        outlook = _Outlook(clock.wall(), expires, waits, outcomes)
         if outcomes or deadline.cancelled_caught:
             self._outlooks[key] = outlook
         return outlook

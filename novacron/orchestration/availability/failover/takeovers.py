@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -33,7 +32,7 @@ from novacron.orchestration.scheduler.candidates import (
     need_to_recover,
 )
 from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
-from novacron.pacing import stalls
+from novacron.pacing import clock, stalls
 from novacron.placement.hosts import disk
 from novacron.record import Record
 from novacron.units import VmId
@@ -166,7 +165,7 @@ class Takeovers:
         return Taken(
             node=node,
             node_name=self._catalog.name_of(node),
-            at=time.time(),
+            at=clock.wall(),
             replica_at=replica_at,
             why=described.surrender.why if described.surrender else "",
         )
@@ -288,7 +287,7 @@ class Takeovers:
         found: dict[VmId, int | str] = {**unreadable}
         placed = [*(one.machine for one in specs.values()), *(vm for vm, _ in arriving.values())]
         fleet = await self._build_fleet_for(placed, own, neighbours)
-        since = time.monotonic() - RANKED_LAST_SECONDS
+        since = clock.monotonic() - RANKED_LAST_SECONDS
         refused = self._refused_at = {id: at for id, at in self._refused_at.items() if at > since}
         for id in sorted(
             {*described, *arriving} - found.keys(), key=lambda id: (refused.get(id, since), id)
@@ -379,7 +378,7 @@ class Takeovers:
                     refusals[id] = why
             except NovaCronError as exc:
                 refusals[id] = str(exc)
-        self._refused_at |= dict.fromkeys(refusals, time.monotonic())
+        self._refused_at |= dict.fromkeys(refusals, clock.monotonic())
         return refusals
 
     async def _reserve(
@@ -419,7 +418,7 @@ class Takeovers:
             if (surrender := described.surrender) is None:
                 continue
             # Clocks that differ only cost that node its head start.
-            is_promised = abs(time.time() - surrender.at) < EXPECT_SECONDS
+            is_promised = abs(clock.wall() - surrender.at) < EXPECT_SECONDS
             if is_promised and surrender.to != self._neighbours.own.id:
                 refusals[id] = f"the VM is promised to {self._catalog.name_of(surrender.to)}"
                 continue

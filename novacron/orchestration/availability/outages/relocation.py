@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
@@ -45,7 +44,7 @@ from novacron.orchestration.scheduler.candidates import (
     need_of,
     need_to_recover,
 )
-from novacron.pacing import stalls
+from novacron.pacing import clock, stalls
 from novacron.placement.hosts import Need
 from novacron.record import Record
 from novacron.tasks.queue import Task
@@ -316,7 +315,7 @@ class Relocation:
                 why=self._known.describe(decision.causes),
                 lacking=lacking,
                 to=node.id,
-                at=time.time(),
+                at=clock.wall(),
                 late_writes=self.may_have_written(vm.id, lacking),
             )
             if (spec := self.spec_if_due(vm.id, surrender)) is not None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
@@ -18,6 +17,7 @@ from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.vms.replica_index import Round
+from novacron.pacing import clock
 from novacron.vm.devices.registry import required_images
 from novacron.vm.devices.state_files import read_all
 from novacron.vm.errors import VmConflictError, VmUnavailableError
@@ -141,7 +141,7 @@ async def _build_round_record(
     contents = await read_all(pools, vm, {})
     round = Round(
         moment=moment,
-        at=time.time(),
+        at=clock.wall(),
         node_name=own.name,
         machine=vm.model_copy(update={"snapshots": ()}),
         images=tuple(one for one in inventory.images.values() if one.id in needed),

@@ -6,7 +6,6 @@ import contextlib
 import logging
 import platform
 import re
-import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -42,6 +41,7 @@ from novacron.orchestration.checks.doctor.runner import Check, run_checks
 from novacron.orchestration.checks.doctor.trial_vm import CLEANUP_SECONDS, TrialVm
 from novacron.orchestration.frame.peer_calls import Empty
 from novacron.orchestration.host.context import NodeContext
+from novacron.pacing import clock
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.networks.bridges import Bridges
@@ -206,7 +206,7 @@ class Doctor:
         return found
 
     async def _send_versions_to_peer(self, node: str, request: Empty) -> versions.HostVersions:
-        return versions.HostVersions(versions=await self._versions(), time=time.time())
+        return versions.HostVersions(versions=await self._versions(), time=clock.wall())
 
 
 def _without_unit_commands(finding: Finding) -> Finding:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from novacron.orchestration.checks.doctor.findings import Finding, failed, ok, skipped, warning
 from novacron.orchestration.checks.doctor.runner import Check
+from novacron.pacing import clock
 
 if TYPE_CHECKING:
     from novacron.orchestration.sites.pairing.administration import SiteAdministration
@@ -32,7 +32,7 @@ async def _check(sites: SiteAdministration, name: str) -> Finding:
             "free the port, or change sites.port or sites.listen_address",
         )
     if site["state"] == "invited":
-        has_expired = (site["token_expires_at"] or 0) <= time.time()
+        has_expired = (site["token_expires_at"] or 0) <= clock.wall()
         return warning(
             "site.invited",
             "the site has not joined" + (", and its token has expired" if has_expired else " yet"),

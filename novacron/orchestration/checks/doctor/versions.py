@@ -6,7 +6,6 @@ import contextlib
 import hashlib
 import os
 import re
-import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
@@ -14,6 +13,7 @@ from typing import Final
 from novacron.orchestration.checks.doctor.findings import Finding, failed, ok, warning
 from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage, ask_each
 from novacron.orchestration.frame.peers import Node, Peers, PeerStartingError, UnknownRequestError
+from novacron.pacing import clock
 from novacron.record import Record
 
 PEER_TIMEOUT_SECONDS: Final = 10.0
@@ -78,12 +78,12 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
     problems: dict[str, list[str]] = {"unreachable": [], "clock": [], "versions": []}
 
     async def compare_version_and_clock(node: Node) -> None:
-        sent_at = time.time()
+        sent_at = clock.wall()
         theirs = await HOST_VERSIONS.call(
             peers, node.id, Empty(), timeout_seconds=PEER_TIMEOUT_SECONDS
         )
         # Their clock was read at some moment between the request and the response.
-        skew = theirs.time - min(max(theirs.time, sent_at), time.time())
+        skew = theirs.time - min(max(theirs.time, sent_at), clock.wall())
         if abs(skew) > MAX_SKEW_SECONDS:
             direction = "ahead" if skew > 0 else "behind"
             problems["clock"].append(f"the clock of {node.name} is {abs(skew):.0f} s {direction}")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -27,6 +26,7 @@ from novacron.orchestration.checks.selftest.networks import PORT_DELAY_SECONDS, 
 from novacron.orchestration.checks.selftest.results import Check, CheckError, LeftOutError
 from novacron.orchestration.checks.selftest.run import Run
 from novacron.orchestration.nodes.status import HostStatus
+from novacron.pacing import clock
 from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.text import format_size
 from novacron.vm.storage.pool import LOCAL
@@ -229,10 +229,10 @@ class _Traveller:
 
 async def _read_clocks(guest: Guest) -> tuple[core.ClockReading, float]:
     """Return the guest's monotonic clock, and how far its time of day is from this host's."""
-    asked_at, earliest = trio.current_time(), time.time()
+    asked_at, earliest = trio.current_time(), clock.wall()
     found = await guest.match(f"{PROBE} clock", r"(\d+) (\d+)")
     monotonic, of_day = int(found[1]) / 1000, int(found[2]) / 1000
-    error = of_day - min(max(of_day, earliest), time.time())
+    error = of_day - min(max(of_day, earliest), clock.wall())
     return core.ClockReading(asked_at, monotonic, trio.current_time()), error
 
 

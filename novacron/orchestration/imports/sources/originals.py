@@ -13,7 +13,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import shlex
-import time
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
@@ -30,6 +29,7 @@ from novacron.orchestration.imports.sources.records import IMPORTS, SOURCES, Imp
 from novacron.orchestration.imports.sources.registry import SourceRegistry, unknown_source_error
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.pacing import clock
 from novacron.pacing.retry import RetryPolicy
 from novacron.pacing.timeouts import hang_timeout
 from novacron.units import VmId
@@ -318,7 +318,7 @@ class Originals:
                 await driver.unguard(id, record.vm_id)
                 if (await driver.read_guard(id)).holder:
                     return True  # Another cluster has taken it meanwhile.
-                if record.restarts and time.time() < record.shutdown_until:
+                if record.restarts and clock.wall() < record.shutdown_until:
                     is_shutting_down = (await driver.inspect(id)).vm.state != "stopped"
                 await driver.restore_startup(id, record.startup)
                 if record.restarts and not is_shutting_down:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import time
 from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING
 
@@ -21,6 +20,7 @@ from novacron.orchestration.imports.sources.requests import (
     RemoveSource,
     ScanSourceHost,
 )
+from novacron.pacing import clock
 from novacron.tasks import conditions
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.sources import keys
@@ -105,7 +105,7 @@ class SourceRegistry:
         )
         if has_credentials:
             await _log_in(address)
-        source = await self._seal(name, address, time.time())
+        source = await self._seal(name, address, clock.wall())
         await collections.update(SOURCES, name, create)
         return self._view(source, _works() if has_credentials else None)
 

@@ -7,7 +7,6 @@ Until it commits, the guest has not run here. So its undo only deletes the new V
 from __future__ import annotations
 
 import contextlib
-import time
 from typing import TYPE_CHECKING
 
 import trio
@@ -27,6 +26,7 @@ from novacron.orchestration.vms.live_copies.overlays import create_overlays
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
+from novacron.pacing import clock
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
@@ -122,7 +122,7 @@ class Takeovers:
                     await self._stop_original(task, driver, plan, record, request)
                 await self._open_original(driver, plan, vm)
                 if request.trial:
-                    expires_at = time.time() + request.trial_seconds
+                    expires_at = clock.wall() + request.trial_seconds
                     await self._originals.change(record, expires_at=expires_at)
                 await self._commit(task, plan, vm, starts=runs)
 
@@ -180,7 +180,7 @@ class Takeovers:
             )
         if not was_running:
             return
-        until = time.time() + request.shutdown_seconds
+        until = clock.wall() + request.shutdown_seconds
         await self._originals.change(record, shutdown_until=until)
         task.progress(f"shutting {record.source_name} down at {record.source}")
         try:

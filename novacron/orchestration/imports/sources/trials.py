@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 
 from novacron.cluster.state.errors import StateError
@@ -13,6 +12,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.imports.sources.originals import BUSY_POLL_SECONDS
 from novacron.orchestration.imports.sources.records import IMPORTS
 from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.pacing import clock
 from novacron.tasks.record import check_done
 from novacron.units import VmId
 
@@ -52,7 +52,7 @@ class Trials:
             return None
         real = records.get(record.origin)
         is_superseded = real is not None and real.state in ("preparing", "copying")
-        seconds_left = record.expires_at - time.time()
+        seconds_left = record.expires_at - clock.wall()
         if seconds_left > 0 and not is_superseded and id not in self._found_stopped:
             return seconds_left
         if self._tasks.busy(id):

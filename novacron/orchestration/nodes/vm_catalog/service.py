@@ -7,7 +7,6 @@ generation is never overwritten: the VM has since moved to another node.
 from __future__ import annotations
 
 import logging
-import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
@@ -26,6 +25,7 @@ from novacron.orchestration.host.project_index import ProjectIndex
 from novacron.orchestration.nodes.vm_catalog.pool_records import VmRecordsInPools
 from novacron.orchestration.nodes.vm_catalog.records import VMS, VmRecord
 from novacron.orchestration.nodes.vm_catalog.volume_sync import sync_with_volumes
+from novacron.pacing import clock
 from novacron.pacing.retry import RetryPolicy
 from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
@@ -142,7 +142,7 @@ class VmCatalog:
             node=self._own.id,
             node_name=self._own.name,
             generation=vm.current_generation(),
-            changed_at=time.time(),
+            changed_at=clock.wall(),
             spec=vm.model_dump(mode="json"),
             images=[image.model_dump(mode="json") for image in boot_images],
             obstacle=why,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +15,7 @@ from novacron.orchestration.nodes.vm_history.core import (
     ancestors_of,
     locate,
 )
+from novacron.pacing import clock
 from novacron.units import VmId
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ def take_census(
 
 def _arriving(cluster: ClusterRecords) -> set[str]:
     """Return the ids of the VMs that this site has taken from another, and has yet to create."""
-    earliest = time.time() - ARRIVAL_SECONDS
+    earliest = clock.wall() - ARRIVAL_SECONDS
     return {
         id
         for id, primary in cluster.view(PRIMARIES).items()

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
@@ -52,6 +51,7 @@ from novacron.orchestration.scheduler.balancing.records import (
     balancing_of,
 )
 from novacron.orchestration.scheduler.balancing.source import CALLER, BalancingSource
+from novacron.pacing import clock
 from novacron.parsing.text import format_count, format_size
 from novacron.placement.moves import AUTOMATIC, MOVES_PER_ROUND, ROUND_SECONDS
 from novacron.security import Principal, Role
@@ -161,25 +161,25 @@ class AutomaticBalancer:
             self._forget_at = trio.current_time() + record.real_seconds(AUTOMATIC.pause_seconds)
         layout = await self._reader.read()
         if why := self._why_waiting(layout):
-            await self._write(record, checked_at=time.time(), outcome=why, overloaded={})
+            await self._write(record, checked_at=clock.wall(), outcome=why, overloaded={})
             return
-        since = time.time() - record.real_seconds(ROUND_SECONDS)
+        since = clock.wall() - record.real_seconds(ROUND_SECONDS)
         if sum(move.at > since for move in record.moves) >= MOVES_PER_ROUND:
             why = f"pausing after {MOVES_PER_ROUND} migrations in one interval"
-            await self._write(record, checked_at=time.time(), outcome=why)
+            await self._write(record, checked_at=clock.wall(), outcome=why)
             return
         try:
             move, overloaded = await self._plan(record, layout.for_automatic_balancing())
         except _OutOfTimeError:
             why = "the migrations tried so far were refused; the next check tries others"
-            await self._write(record, checked_at=time.time(), outcome=why)
+            await self._write(record, checked_at=clock.wall(), outcome=why)
             return
         if move is not None:
             await self._order(record, move)
             return
         outcome = _why_idle(layout, overloaded)
         if await self._write(
-            record, checked_at=time.time(), outcome=outcome, overloaded=overloaded
+            record, checked_at=clock.wall(), outcome=outcome, overloaded=overloaded
         ):
             self._announce_overloads(layout, record.overloaded, overloaded)
 
@@ -203,7 +203,7 @@ class AutomaticBalancer:
     ) -> tuple[PlannedMigration | None, dict[str, str]]:
         """Return the next migration, or else why each overloaded host gets none."""
         deadline = trio.current_time() + record.interval_seconds
-        since = time.time() - record.real_seconds(AUTOMATIC.pause_seconds)
+        since = clock.wall() - record.real_seconds(AUTOMATIC.pause_seconds)
         # A node holds a VM whose task has failed, but knows nothing of one that it has refused.
         layout = layout.holding(
             {
@@ -244,7 +244,7 @@ class AutomaticBalancer:
             target=planned.target.id,
             target_name=planned.target.name,
             reason=planned.step.reason,
-            at=time.time(),
+            at=clock.wall(),
         )
         stored = await self._write(
             record,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from typing import Final
 
@@ -11,6 +10,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, reader_of
 from novacron.orchestration.migration.records import Migrate
 from novacron.orchestration.scheduler.balancing.records import Balancing
+from novacron.pacing import clock
 from novacron.pacing.retry import backoff_delay
 from novacron.placement.moves import AUTOMATIC
 from novacron.vm.spec import Vm
@@ -73,7 +73,7 @@ class Holds:
         return ""
 
     def _why_pausing(self, vm: Vm) -> str:
-        now, arrived_at = time.time(), vm.current_generation() / 1000
+        now, arrived_at = clock.wall(), vm.current_generation() / 1000
         if failures := [at for at in self._failed_at.get(vm.id, ()) if at > arrived_at]:
             pause_seconds = backoff_delay(
                 min(len(failures), 1 + MAX_DOUBLINGS), self._pause_seconds

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 import os
-import time
 from collections.abc import Collection, Mapping
 from typing import Annotated, Any, Final
 
@@ -25,6 +24,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.nodes.status import ReportedLoad
 from novacron.orchestration.scheduler.balancing.records import BALANCING, balancing_of
 from novacron.orchestration.vms.metrics.probes import read_process_usage
+from novacron.pacing import clock
 from novacron.placement.load import WINDOW_SECONDS, Load, Trend, assumed_load, demand, total_load
 from novacron.placement.moves import RETURN_SECONDS
 from novacron.record import Record
@@ -91,7 +91,7 @@ class LoadMeter:
     def report(self) -> tuple[ReportedLoad | None, dict[VmId, Load]]:
         """Return the host's predicted load and those of its running VMs, as far as they are known."""
         limit_seconds = STALE_INTERVALS * balancing_of(self._cluster).interval_seconds
-        if self._sampled_at is None or abs(time.time() - self._sampled_at) > limit_seconds:
+        if self._sampled_at is None or abs(clock.wall() - self._sampled_at) > limit_seconds:
             return None, {}
         known, parts = {}, [self._other.predict() or Load(0.0)]
         for vm in self._host.power.running():
@@ -110,7 +110,7 @@ class LoadMeter:
         found = dict(self._left_at.get(vm.id, {}))
         if (origin := vm.move or vm.taken) is not None:
             found[origin.node] = vm.current_generation() / 1000
-        since = time.time() - balancing_of(self._cluster).real_seconds(RETURN_SECONDS)
+        since = clock.wall() - balancing_of(self._cluster).real_seconds(RETURN_SECONDS)
         return {node: at for node, at in found.items() if at > since}
 
     def export_history(self, vm: Vm) -> dict[str, Any]:
@@ -185,7 +185,7 @@ class LoadMeter:
             # What a QEMU has used before it ended would count as another program's.
             busy = (now.host.busy_seconds - last.host.busy_seconds) / seconds
             self._other = self._other.observe(max(0.0, busy - vms_used), WINDOW_SECONDS)
-        self._cpus, self._sampled_at = now.host.cpus, time.time()
+        self._cpus, self._sampled_at = now.host.cpus, clock.wall()
 
     async def open(self) -> None:
         """Load what the node's last run has saved."""

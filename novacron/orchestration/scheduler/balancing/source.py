@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from typing import Final
 
 from novacron.errors import NovaCronError
@@ -32,6 +31,7 @@ from novacron.orchestration.scheduler.balancing.records import (
     AutomaticMove,
     balancing_of,
 )
+from novacron.pacing import clock
 from novacron.security import AuditLog
 from novacron.tasks.queue import TASK_IDS
 from novacron.tasks.record import ENDED
@@ -66,7 +66,7 @@ class BalancingSource:
         READ_MOVE.serve(context.peers, self.move_state)
 
     async def facts(self, caller: str, request: Empty) -> NodeFacts:
-        settings, now = balancing_of(self._cluster), time.time()
+        settings, now = balancing_of(self._cluster), clock.wall()
         holds, (_, loads) = Holds(self._host, settings), self._meter.report()
         shared = {pool.name for pool in self._host.pools.all() if pool.shared}
         vms = {}

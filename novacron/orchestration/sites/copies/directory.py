@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import AsyncIterator, Callable
 from typing import Final
 
@@ -28,6 +27,7 @@ from novacron.orchestration.sites.copies.messages import (
 )
 from novacron.orchestration.sites.copies.placement import RoomSurvey
 from novacron.orchestration.sites.copies.records import COPIES, Copy, Policy, copy_key, live_copies
+from novacron.pacing import clock
 from novacron.parsing.project_names import project_of
 from novacron.vm.errors import VmCapacityError, VmNotFoundError, VmUnavailableError
 from novacron.vm.networks.drivers import driver_of
@@ -61,7 +61,7 @@ def offer_of(vm: Vm, policy: Policy, generation: int, other_holders: tuple[str, 
         networks={nic.id: driver_of(nic).network_name for nic in vm.nics},
         other_holders=other_holders,
         policy=OfferedPolicy.of(policy),
-        clock=time.time(),
+        clock=clock.wall(),
     )
 
 
@@ -201,7 +201,7 @@ def _new_copy(pairing: Pairing, offer: Offer, holder: Node, pool: str) -> Copy:
         memory_bytes=offer.memory_bytes,
         cpus=offer.cpus,
         runs=offer.runs,
-        created_at=time.time(),
+        created_at=clock.wall(),
     )
 
 

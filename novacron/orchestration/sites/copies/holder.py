@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable
 from typing import Final
@@ -22,6 +21,7 @@ from novacron.orchestration.sites.copies import retention
 from novacron.orchestration.sites.copies.messages import KeptRound, KeptRounds
 from novacron.orchestration.sites.copies.records import COPIES, Copy
 from novacron.orchestration.sites.copies.storage_limit import StorageLimit
+from novacron.pacing import clock
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.site_copies.copy import SiteCopy
@@ -234,7 +234,7 @@ class Holder:
 
     async def _thin_and_report(self, copy: Copy) -> float:
         collections, pairing = await self._cluster.start(), self._pairing(copy)
-        stored, now, delay = self.stored(copy), time.time(), THIN_SECONDS
+        stored, now, delay = self.stored(copy), clock.wall(), THIN_SECONDS
         rounds = await stored.rounds()
         # Revoking is the answer to an attack, and the history is then needed as it is.
         if pairing is not None and pairing.state == "paired" and not copy.locked:

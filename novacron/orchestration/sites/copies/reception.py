@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from functools import partial
 from typing import Final
 
@@ -42,6 +41,7 @@ from novacron.orchestration.sites.copies.storage_limit import used_bytes
 from novacron.orchestration.sites.pairing.site_peers import SiteCaller, Sites
 from novacron.orchestration.sites.rounds.frames import Channel, RoundInterruptedError
 from novacron.orchestration.sites.rounds.receiver import receive_round, refuse
+from novacron.pacing import clock
 from novacron.parsing.project_names import project_of
 from novacron.units import MIB, VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnresponsiveError
@@ -126,18 +126,18 @@ class Reception:
         rules.check_not_own(pairing, name, primary, is_own=is_own)
 
     async def _offer(self, caller: SiteCaller, offer: Offer) -> Acceptance:
-        pairing, offset = caller.pairing, offer.clock - time.time()
+        pairing, offset = caller.pairing, offer.clock - clock.wall()
         primary = await self._primary(offer.vm_id)
         is_known = copy_key(pairing.id, offer.vm_id) in self._cluster.view(COPIES)
         if is_known and primary and primary.is_here and primary.generation > offer.generation:
-            return Acceptance(primary_generation=primary.generation, clock=time.time())
+            return Acceptance(primary_generation=primary.generation, clock=clock.wall())
         self._check_not_own(pairing, offer.vm_id, offer.name, primary)
         await self._former_senders.ask_about(pairing, offer.vm_id, offer.generation)
         rules.check_uncontested(
             pairing, offer.vm_id, primary, self._cluster.view(COPIES), offer.generation
         )
-        rules.check_generation(offer.generation, primary, time.time())
-        if primary is not None and primary.awaits_seed(time.time()):
+        rules.check_generation(offer.generation, primary, clock.wall())
+        if primary is not None and primary.awaits_seed(clock.wall()):
             raise VmUnresponsiveError(
                 f"the receiving site is not ready for a round of {offer.name}",
                 why="it is making the VM's former disks the base of the copy",
@@ -169,7 +169,7 @@ class Reception:
             holder=copy.holder,
             holder_name=copy.holder_name,
             is_holder=is_holder,
-            clock=time.time(),
+            clock=clock.wall(),
             shortage=self._capacity.recent_shortage(pairing.id),
             missing_grant=grant.why,
             lacks_grant=grant.is_fault,
@@ -203,7 +203,7 @@ class Reception:
             if old is None or request.generation < old.generation:
                 return old
             return old.model_copy(
-                update={"ended_at": old.ended_at or time.time(), "ending": ending}
+                update={"ended_at": old.ended_at or clock.wall(), "ending": ending}
             )
 
         key = copy_key(caller.pairing.id, request.vm_id)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import AsyncIterator
 
 from novacron.orchestration.frame.peers import Node
@@ -30,6 +29,7 @@ from novacron.orchestration.sites.recovery import adaptation
 from novacron.orchestration.sites.recovery.adaptation import Adapted, Terms
 from novacron.orchestration.sites.recovery.inspection import Inspector
 from novacron.orchestration.sites.recovery.offers import check_may_start_here
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError
@@ -99,7 +99,7 @@ class SiteAdmission:
         copy = self._cluster.view(COPIES).get(copy_key(pairing.id, vm.id))
         rules.check_uncontested(pairing, vm.id, record, self._cluster.view(COPIES))
         rules.check_not_elsewhere(pairing, record, self.sites.pairings())
-        rules.check_generation(vm.generation, record, time.time())
+        rules.check_generation(vm.generation, record, clock.wall())
         known = max(record.generation if record else 0, copy.generation if copy else 0)
         if (record is not None and record.is_here) or vm.generation <= known:
             raise VmConflictError(

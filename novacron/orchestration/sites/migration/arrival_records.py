@@ -7,7 +7,6 @@ state. The VM keeps its ``move`` until the site's records agree, also across a c
 from __future__ import annotations
 
 import contextlib
-import time
 from typing import Final
 
 from novacron.cluster.state.errors import StateError
@@ -21,6 +20,7 @@ from novacron.orchestration.sites.copies.directory import CopyDirectory
 from novacron.orchestration.sites.copies.records import COPIES, copy_key
 from novacron.orchestration.sites.recovery import core, return_protection
 from novacron.orchestration.sites.recovery.hearing import Hearing
+from novacron.pacing import clock
 from novacron.pacing.retry import RetryPolicy
 from novacron.units import VmId
 from novacron.vm.spec import Move, Vm
@@ -62,7 +62,7 @@ class ArrivalRecords:
     async def _record(self, vm: Vm, move: Move) -> None:
         primaries = self._hearing.primaries
         new = Primary(
-            generation=0, name=vm.name, since=time.time(), token=move.id, has_arrived=True
+            generation=0, name=vm.name, since=clock.wall(), token=move.id, has_arrived=True
         )
         record = await primaries.change(
             vm.id, lambda old: core.taken(old, new, move.site, vm.generation) or old

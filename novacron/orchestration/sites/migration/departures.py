@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -31,6 +30,7 @@ from novacron.orchestration.sites.recovery.departure_notes import what_ends
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.orchestration.sites.recovery.messages import Maps
 from novacron.orchestration.sites.recovery.primaries import check_may_start
+from novacron.pacing import clock
 from novacron.tasks.queue import Task
 from novacron.units import VmId
 from novacron.vm.devices.registry import writable_disks
@@ -134,7 +134,7 @@ class RouteToSite:
         record = await self._primaries.read(vm.id)
         check_may_start(self._primaries.cluster, record, vm, "migrate")
         known = vm.current_generation(), record.generation if record else 0
-        generation = core.later_generation(time.time(), *known)
+        generation = core.later_generation(clock.wall(), *known)
         changes = {"machine": vm.model_copy(update={"generation": generation}), "same_storage": {}}
         return await self._with_whole_disks(offer.model_copy(update=changes))
 
@@ -224,7 +224,7 @@ class RouteToSite:
         def reclaimed(old: Primary | None) -> Primary | None:
             if old is None or not _is_undecided(old, move):
                 return old
-            return core.reclaimed(old, new_id(), time.time())
+            return core.reclaimed(old, new_id(), clock.wall())
 
         generation = self._departures.host.inventory.get(vm_id).current_generation()
         record = await self._primaries.change(vm_id, reclaimed)

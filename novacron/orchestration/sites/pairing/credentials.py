@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ssl
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -18,6 +17,7 @@ from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.frame.records.pairings import PAST_AUTHORITIES, PastAuthorities
 from novacron.orchestration.sites.pairing.errors import SiteRefusedError
 from novacron.orchestration.sites.pairing.messages import MAX_BUNDLES, MAX_ROOTS, Authorities
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.security.errors import CertificateError
 from novacron.security.pki import inspection, trust_bundle
@@ -54,7 +54,7 @@ class Credentials:
         self._rejection_reason = rejection_reason
         self._is_external = is_external
         self._loaded: NodeKey | None = None
-        self.now: Callable[[], float] = time.time
+        self.now: Callable[[], float] = clock.wall
 
     @property
     def root_hashes(self) -> tuple[str, ...]:

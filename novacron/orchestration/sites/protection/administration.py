@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -40,6 +39,7 @@ from novacron.orchestration.sites.protection.requests import (
 from novacron.orchestration.sites.protection.round_requests import RoundRequests
 from novacron.orchestration.sites.protection.selection import Selection, applying
 from novacron.orchestration.sites.protection.status import SiteReport
+from novacron.pacing import clock
 from novacron.parsing.project_names import project_of
 from novacron.record import Record
 from novacron.tasks import conditions
@@ -148,7 +148,7 @@ class Administration:
             chosen, covering = selection.uncovered(existing, chosen, self._vms.all())
             if covering and not (chosen.vms or chosen.tags):
                 return covering, {}, existing
-        own, others = selection.protect(existing, pairing.id, chosen, request, time.time())
+        own, others = selection.protect(existing, pairing.id, chosen, request, clock.wall())
         changes = {own.key: own} | others
         after = [*filter(None, ({one.key: one for one in existing} | changes).values())]
         _check_saveable(own, after, chosen)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
@@ -41,6 +40,7 @@ from novacron.orchestration.sites.protection.records import (
 )
 from novacron.orchestration.sites.rounds.sender import Progress as Counters
 from novacron.orchestration.sites.rounds.sender import RoundSender, SentRound
+from novacron.pacing import clock
 from novacron.pacing.rates import Bucket
 from novacron.record import Record
 from novacron.units import VmId
@@ -92,7 +92,7 @@ class Delivery:
         offer = offer_of(vm, protection.policy, self._generation(vm.id), others)
         async with contextlib.AsyncExitStack() as stack:
             accepted, stream = await self._offer_and_open(peers, pairing, offer, stack)
-            offset = accepted.clock - time.time()
+            offset = accepted.clock - clock.wall()
             if accepted.primary_generation is not None:
                 for listener in self.on_superseded:
                     await listener(pairing, vm.id, accepted.primary_generation)
@@ -163,7 +163,7 @@ class Delivery:
 
     async def _offer(self, peers: SitePeers, key: str, offer: Offer) -> Acceptance:
         async def ask(node: str) -> Acceptance:
-            fresh = offer.model_copy(update={"clock": time.time()})
+            fresh = offer.model_copy(update={"clock": clock.wall()})
             return await OFFER.call(peers, node, fresh, timeout_seconds=CALL_SECONDS)
 
         accepted = None

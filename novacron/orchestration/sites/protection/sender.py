@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from functools import partial
@@ -39,6 +38,7 @@ from novacron.orchestration.sites.protection.records import (
 from novacron.orchestration.sites.protection.turns import Turns
 from novacron.orchestration.sites.rounds.sender import Progress as Counters
 from novacron.orchestration.sites.rounds.sender import RoundDisplacedError
+from novacron.pacing import clock
 from novacron.pacing.rates import Bucket
 from novacron.pacing.retry import backoff_delay
 from novacron.units import MIB, VmId
@@ -75,7 +75,7 @@ class _Schedule:
 
     def __init__(self, progress: Progress) -> None:
         self.progress = progress
-        age = max(0.0, time.time() - (progress.copied_at or progress.since))
+        age = max(0.0, clock.wall() - (progress.copied_at or progress.since))
         self.began = trio.current_time() - age
         """When the last complete round began; before the first, when the protection did."""
         self.not_before = -inf
@@ -147,7 +147,7 @@ class Sender:
         progress = schedule.progress
         # Later than both, even if the clock was set back or the VM has changed nodes.
         least = nextafter(max(progress.began_at, progress.requested_at), inf)
-        self._record(schedule, requested_at=max(time.time(), least), **changes)
+        self._record(schedule, requested_at=max(clock.wall(), least), **changes)
         self.controller.enqueue(copy_key(progress.pairing, progress.vm_id))
 
     def latest_rounds(self, pairing: str) -> dict[VmId, str]:
@@ -232,7 +232,7 @@ class Sender:
     def _schedule(self, key: str, protection: Protection, vm: Vm) -> _Schedule:
         if key not in self._schedules:
             first = Progress(
-                pairing=protection.pairing, vm_id=vm.id, name=vm.name, node="", since=time.time()
+                pairing=protection.pairing, vm_id=vm.id, name=vm.name, node="", since=clock.wall()
             )
             self._schedules[key] = _Schedule(self._cluster.view(PROGRESS).get(key, first))
             self._record(self._schedules[key], node=self._own.id, sending_for="")
@@ -317,7 +317,7 @@ class Sender:
             trio.current_time(),
         )
         assert pairing is not None
-        began_at = max(time.time(), schedule.progress.requested_at)
+        began_at = max(clock.wall(), schedule.progress.requested_at)
         try:
             if pairing.state != "paired":
                 raise VmConflictError(
@@ -431,7 +431,7 @@ class Sender:
             if vm.id in self._vms:
                 self._events.publish("vm", vm.id, vm.name, site=site, copy="failing", why=why)
         self._record(
-            schedule, error=why, failed_at=max(time.time(), schedule.progress.requested_at)
+            schedule, error=why, failed_at=max(clock.wall(), schedule.progress.requested_at)
         )
 
     async def _wind_up(self, key: str) -> float | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
@@ -24,6 +23,7 @@ from novacron.orchestration.sites.protection.records import (
     Protection,
     protections_of,
 )
+from novacron.pacing import clock
 from novacron.parsing.text import format_size
 from novacron.tasks import conditions
 from novacron.units import VmId
@@ -54,7 +54,7 @@ class SiteReport:
         return self.overview([self._sites.pairing(site)] if site else self._sites.pairings())
 
     def overview(self, pairings: Collection[Pairing]) -> responses.SiteOverview:
-        now, progress = time.time(), self.progress()
+        now, progress = clock.wall(), self.progress()
         found: responses.SiteOverview = {
             "ok": True,
             "checked_at": now,

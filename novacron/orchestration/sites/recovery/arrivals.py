@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Final
 
@@ -23,6 +22,7 @@ from novacron.orchestration.sites.recovery.messages import MAX_SWITCHED_VMS, Map
 from novacron.orchestration.sites.recovery.primaries import Primaries
 from novacron.orchestration.sites.recovery.selection import prerequisites
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Running, for_each
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import UndoStep
@@ -272,7 +272,7 @@ def _record(one: Finding, token: str, before: dict[str, tuple[str, ...]]) -> Pri
     return Primary(
         generation=0,
         name=one.name,
-        since=time.time(),
+        since=clock.wall(),
         token=token,
         round=one.round,
         start_after=before.get(one.id),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import logging
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -27,6 +26,7 @@ from novacron.orchestration.sites.protection.records import PROGRESS
 from novacron.orchestration.sites.recovery import core, messages
 from novacron.orchestration.sites.recovery.core import Claim
 from novacron.orchestration.sites.recovery.primaries import Primaries, check_may_start, site_name
+from novacron.pacing import clock
 from novacron.pacing.retry import RetryPolicy
 from novacron.units import VmId
 from novacron.vm.errors import VmError, VmInvalidError
@@ -149,11 +149,11 @@ class Hearing:
         if old is None:
             if progress is None:
                 return None
-            new = core.heard(core.unmoved(progress.name), pairing, claim, time.time())
+            new = core.heard(core.unmoved(progress.name), pairing, claim, clock.wall())
             return new if new.generation else None
         is_offered = old.handover is not None and old.handover.pairing == pairing
         has_say = (progress is not None or is_offered) if old.is_here else old.pairing == pairing
-        return core.heard(old, pairing, claim, time.time()) if has_say else old
+        return core.heard(old, pairing, claim, clock.wall()) if has_say else old
 
     async def hear(self, pairing: str, id: VmId, claim: Claim) -> Primary | None:
         before = self.primaries.all().get(id)
@@ -184,7 +184,7 @@ class Hearing:
         Raises NovaCronError if it was offered, and that site does not answer.
         """
         record = await self.primaries.change(
-            id, lambda old: old and core.called_off(old, token, time.time())
+            id, lambda old: old and core.called_off(old, token, clock.wall())
         )
         if record is None or (handover := record.handover) is None or handover.token != token:
             return record
@@ -233,7 +233,7 @@ class Hearing:
             rules.check_uncontested(caller.pairing, request.id, old, self._cluster.view(COPIES))
             rules.check_not_elsewhere(caller.pairing, old, self._sites.pairings())
             _check_generations(offer, old)
-            return core.withdrawn(old, copy.name, pairing, offer, time.time())
+            return core.withdrawn(old, copy.name, pairing, offer, clock.wall())
 
         record = await self.primaries.change(request.id, withdraw)
         if record and (copy or (pairing in record.sites and record.pairing != pairing)):
@@ -243,4 +243,4 @@ class Hearing:
 
 
 def _check_generations(claim: Claim, record: Primary | None) -> None:
-    rules.check_generation(max(claim.generation, claim.installed), record, time.time())
+    rules.check_generation(max(claim.generation, claim.installed), record, clock.wall())

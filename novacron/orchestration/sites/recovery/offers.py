@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from functools import partial
 from typing import Final
 
@@ -18,6 +17,7 @@ from novacron.orchestration.sites.recovery import core, messages
 from novacron.orchestration.sites.recovery.arrivals import Arrivals, Order
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.orchestration.sites.recovery.messages import Answer, Offer, Outcome, result_of
+from novacron.pacing import clock
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import ENDED, TaskArguments
 from novacron.tasks.traits import Traits
@@ -78,7 +78,7 @@ class Offers:
             record = await self._primaries.read(vm.id)
             rules.check_uncontested(pairing, vm.id, record, self._primaries.cluster.view(COPIES))
             rules.check_not_elsewhere(pairing, record, self._sites.pairings())
-            rules.check_generation(offer.generation, record, time.time())
+            rules.check_generation(offer.generation, record, clock.wall())
             copies[vm.id] = copy
         running = tuple(vm.id for vm in offer.vms if vm.runs)
         decide = partial(self._decide, offer, copies)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from collections.abc import Mapping
 from functools import partial
@@ -20,6 +19,7 @@ from novacron.orchestration.sites.recovery.messages import MAX_SWITCHED_VMS, Out
 from novacron.orchestration.sites.recovery.primaries import Primaries, site_name
 from novacron.orchestration.sites.recovery.requests import PromoteSiteCopies
 from novacron.orchestration.sites.recovery.search import PartnerSearch
+from novacron.pacing import clock
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Traits
@@ -92,7 +92,7 @@ class Promotions:
         else:
             for id in chosen.offered:
                 await self._primaries.change(
-                    id, lambda old: old and core.reclaimed(old, order.token, time.time())
+                    id, lambda old: old and core.reclaimed(old, order.token, clock.wall())
                 )
             outcomes, notes = await self._arrivals.bring(task, order)
             started = await self._arrivals.wait_started(task, kept)
@@ -148,7 +148,7 @@ class Promotions:
     ) -> None:
         def promote(id: VmId, old: Primary | None) -> Primary:
             copy = copies[id]
-            return core.promoted(old, records[id], copy.pairing, copy.generation, time.time())
+            return core.promoted(old, records[id], copy.pairing, copy.generation, clock.wall())
 
         ids = [*records]
         for first in range(0, len(ids), MAX_SWITCHED_VMS):

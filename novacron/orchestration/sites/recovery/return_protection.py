@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import time
 from typing import Final
 
 from novacron.orchestration.frame.cluster_records import ClusterRecords
@@ -20,6 +19,7 @@ from novacron.orchestration.sites.protection.records import (
 )
 from novacron.orchestration.sites.recovery.messages import Maps
 from novacron.orchestration.sites.rounds.sender import RoundSender
+from novacron.pacing import clock
 from novacron.units import VmId
 from novacron.vm.spec import Vm
 
@@ -55,7 +55,7 @@ async def begin(cluster: ClusterRecords, copy: Copy, vm: Vm) -> None:
         return
     policy = reversed_policy(copy.policy)
     name = RETURN_PREFIX + hashlib.sha256(policy.model_dump_json().encode()).hexdigest()[:6]
-    first = Protection(name=name, pairing=copy.pairing, policy=policy, created_at=time.time())
+    first = Protection(name=name, pairing=copy.pairing, policy=policy, created_at=clock.wall())
 
     def with_vm(old: Protection | None) -> Protection:
         return (old or first).model_copy(update={"vms": (old or first).vms | {vm.id: vm.name}})
@@ -86,7 +86,7 @@ async def _end_earlier_copy(cluster: ClusterRecords, vm_id: VmId, record: Primar
         if old is None or old.ended_at is not None or old.generation >= record.generation:
             return old
         ending = Ending(reason="unprotected")
-        return old.model_copy(update={"ended_at": time.time(), "ending": ending})
+        return old.model_copy(update={"ended_at": clock.wall(), "ending": ending})
 
     await (await cluster.start()).update(COPIES, copy_key(record.pairing, vm_id), ended)
 

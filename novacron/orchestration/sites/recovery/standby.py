@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final
@@ -33,7 +32,7 @@ from novacron.orchestration.sites.recovery.primaries import Primaries, is_migrat
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Parent
 from novacron.orchestration.vms.autostart import is_guest_ready
 from novacron.orchestration.vms.wiring import VmServices
-from novacron.pacing import stalls
+from novacron.pacing import clock, stalls
 from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.events import Event
 from novacron.tasks.queue import TaskContext
@@ -144,7 +143,7 @@ class Retirement:
         """Large disks take longer than ``SEED_SECONDS``, and a round would end their seeding."""
 
         def renewed(old: Primary | None) -> Primary | None:
-            return old and old.model_copy(update={"seed_until": time.time() + core.SEED_SECONDS})
+            return old and old.model_copy(update={"seed_until": clock.wall() + core.SEED_SECONDS})
 
         while True:
             # Shielded, or a write that is under way could land after the one that ends the wait.
@@ -306,4 +305,4 @@ class Standby:
 
 def _reclaimed(token: str, old: Primary | None) -> Primary | None:
     is_same = old is not None and old.handover is not None and old.handover.token == token
-    return core.reclaimed(old, new_id(), time.time()) if old and is_same else old
+    return core.reclaimed(old, new_id(), clock.wall()) if old and is_same else old

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Sequence
 from typing import Final
 
@@ -39,6 +38,7 @@ from novacron.orchestration.sites.recovery.primaries import Primaries, doubt_rem
 from novacron.orchestration.sites.recovery.requests import SwitchSite
 from novacron.orchestration.sites.recovery.selection import Candidate, prerequisites, select
 from novacron.orchestration.sites.recovery.steps import SILENCE_SECONDS, NodeSteps, for_each
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
@@ -318,7 +318,7 @@ class Switches:
         """It names the *rounds*: a node that takes a VM over may send an older state later."""
         known = [vm.current_generation() for vm, _ in switch.vms]
         known += [record.generation for id in switch.ids if (record := self._primaries.of(id))]
-        generation = core.later_generation(time.time(), *known)
+        generation = core.later_generation(clock.wall(), *known)
 
         def offer(id: str, old: Primary | None) -> Primary:
             if old is None or (new := core.offered(old, switch.offer.token, generation)) is None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import io
-import time
 from typing import TYPE_CHECKING, Final
 
 import zstandard
 
 from novacron.orchestration.sites.rounds.frames import protocol_error
+from novacron.pacing import clock
 from novacron.units import MIB
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class Compressor:
         """Return all that the other end needs to get *data*. Blocks."""
         if not data:
             return b""
-        began = time.monotonic()
+        began = clock.monotonic()
         self._since = self._since or began
         if self._stream is None:
             parameters = zstandard.ZstdCompressionParameters(
@@ -51,7 +51,7 @@ class Compressor:
             )
             self._stream = zstandard.ZstdCompressor(compression_params=parameters).compressobj()
         packed = self._stream.compress(data) + self._stream.flush(zstandard.COMPRESSOBJ_FLUSH_BLOCK)
-        now = time.monotonic()
+        now = clock.monotonic()
         self._busy_seconds += now - began
         self._bytes += len(data)
         if self._bytes >= REVIEW_BYTES and now - self._since >= REVIEW_SECONDS:

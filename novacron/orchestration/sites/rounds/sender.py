@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import secrets
-import time
 from collections.abc import AsyncIterator, Mapping
 from functools import partial
 
@@ -28,6 +27,7 @@ from novacron.orchestration.storage.capture import Capture
 from novacron.orchestration.storage.disk_views import DiskViews, ViewEndedError
 from novacron.orchestration.storage.temporary_snapshots import TemporarySnapshots
 from novacron.orchestration.vms.overlays import Overlays
+from novacron.pacing import clock
 from novacron.pacing.rates import Bucket
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext
@@ -149,7 +149,7 @@ class RoundSender:
                 log.warning("%s", cost, extra={"vm": vm.name})
             async with opening(vm_id, tracker, known) as (id, capture, views):
                 moment, frozen = Moment(id, capture.vm, capture.state, views), capture.frozen
-                taken_at, images = capture.taken_at or time.time(), self._inventory.images
+                taken_at, images = capture.taken_at or clock.wall(), self._inventory.images
                 vm = portable_spec(moment.vm)
                 spec = encode_vm_spec_json(vm, image_origins(vm, images))
                 async with open_sources(self._pools, moment, images, tracker, known) as sources:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
 from novacron.orchestration.frame.controller import UNLIMITED, Controller
 from novacron.orchestration.frame.watches import watch_signal
+from novacron.pacing import clock
 from novacron.pacing.retry import RetryPolicy
 from novacron.vm.storage.pool import PoolUnavailableError
 from novacron.vm.storage.pools import Pools
@@ -38,6 +38,6 @@ class BlocklistRenewal:
         server = self._saved.servers.get(name)
         if server is None or self._pools.status(server.pool).state != "available":
             return None
-        soon = time.time() + EXPIRY_MARGIN_SECONDS
+        soon = clock.wall() + EXPIRY_MARGIN_SECONDS
         is_due = any(one.expires_at < soon for one in await Blocklist(server).renew())
         return EXPIRY_POLL_INTERVAL_SECONDS if is_due else POLL_INTERVAL_SECONDS

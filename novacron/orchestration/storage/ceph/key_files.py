@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from pathlib import Path
 from typing import Final
 
 from novacron.data_directory import DataDirectory
+from novacron.pacing import clock
 from novacron.vm.storage.rbd.saved_pools import FORMER_CONFIG_FILE, SETTINGS_FILE
 
 OPENING_SECONDS: Final = 60.0
@@ -21,6 +21,6 @@ def find_key_files(data: DataDirectory) -> tuple[list[Path], list[Path]]:
     for path in sorted(vm.glob("run/*/ceph-*.conf")):
         with contextlib.suppress(FileNotFoundError):
             status = path.lstat()
-            if status.st_size and status.st_mtime < time.time() - OPENING_SECONDS:
+            if status.st_size and status.st_mtime < clock.wall() - OPENING_SECONDS:
                 configs.append(path)
     return sorted(vm.glob(f"rbd/*/{SETTINGS_FILE}")), configs

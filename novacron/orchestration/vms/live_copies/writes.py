@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import Final
 
+from novacron.pacing import clock
 from novacron.parsing.text import format_size
 from novacron.record import Record
 from novacron.vm.qemu.guest import Guest
@@ -38,7 +39,7 @@ async def sample(guest: Guest) -> DiskActivity:
 def with_activity(writes: GuestWrites | None, activity: DiskActivity) -> GuestWrites:
     """Return *writes* up to the sample *activity*, which may be of a later QEMU."""
     if writes is None:
-        writes = GuestWrites(since=time.time(), process=activity.process)
+        writes = GuestWrites(since=clock.wall(), process=activity.process)
     is_same = writes.process == activity.process
     return GuestWrites(
         since=writes.since,

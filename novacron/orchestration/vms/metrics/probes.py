@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
-import time
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from novacron.pacing import clock
 from novacron.vm.qemu.guest import Guest
 
 _BALLOON: Final = "/machine/peripheral/balloon0"
@@ -77,7 +77,7 @@ async def query_guest_memory_bytes(guest: Guest) -> int | None:
     report = await guest.execute(
         "qom-get", {"path": _BALLOON, "property": "guest-stats"}, wait_while_busy=False
     )
-    is_stale = time.time() - report["last-update"] > 3 * BALLOON_INTERVAL_SECONDS
+    is_stale = clock.wall() - report["last-update"] > 3 * BALLOON_INTERVAL_SECONDS
     if is_stale and guest.state != "paused":
         return None
     # What the guest omits is 2**64 - 1 or -1, and what it reports can be anything.

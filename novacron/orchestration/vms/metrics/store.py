@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -18,6 +17,7 @@ from novacron.orchestration.vms.metrics.history import (
     UsageSampleHistory,
     rows_as_json,
 )
+from novacron.pacing import clock
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ class UsageStore:
         self._using_files = trio.Lock()
 
     def add(self, subject: str, figures: Mapping[str, float], at: float | None = None) -> None:
-        now = time.time() if at is None else at
+        now = clock.wall() if at is None else at
         for figure, value in figures.items():
             self._history.add_sample(subject, figure, value, now)
         self._unsaved = True
@@ -51,21 +51,21 @@ class UsageStore:
         """Return the history of the host, or of the VM with id *subject*. Raises VmError."""
         await self._load_once()
         if span in SPANS:
-            return rows_as_json(self._history.rows(subject, span), *SPANS[span], time.time())
+            return rows_as_json(self._history.rows(subject, span), *SPANS[span], clock.wall())
         try:
             archive = await self._read_archive(subject)
         except OSError as exc:
             raise VmUnavailableError(
                 f"cannot read the usage history in {self._archives.directory}", why=str(exc)
             ) from exc
-        return rows_as_json(archive.rows(span), *LONG_SPANS[span], time.time())
+        return rows_as_json(archive.rows(span), *LONG_SPANS[span], clock.wall())
 
     async def save(self) -> None:
         """Save the last day for the next run of the node."""
         if not self._unsaved:
             return
         self._unsaved = False
-        self._history.expire(time.time())
+        self._history.expire(clock.wall())
         try:
             async with self._using_files:
                 await trio.to_thread.run_sync(write_atomically, self._file, self._history.dump())
@@ -75,9 +75,9 @@ class UsageStore:
     async def archive_if_due(self) -> None:
         """Call before adding samples: after a long stop, they push the last day out."""
         await self._load_once()
-        if abs(time.time() - self._archived_at) < ARCHIVE_INTERVAL_SECONDS:
+        if abs(clock.wall() - self._archived_at) < ARCHIVE_INTERVAL_SECONDS:
             return
-        self._archived_at = time.time()
+        self._archived_at = clock.wall()
         try:
             # The host's comes last, because its time stands for all.
             for subject in sorted(self._history.subjects(), key=HOST_SUBJECT.__eq__):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
 
@@ -25,6 +24,7 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.salvage import salvage
+from novacron.pacing import clock
 from novacron.parsing.project_names import SEPARATOR, short_name
 from novacron.tasks.references import find, is_within
 from novacron.tasks.stored_records import UnreadableRecord, load_records
@@ -141,7 +141,7 @@ class TrashStore:
 
     def new_marker(self, reason: DisplacedBy) -> Displaced:
         """Return the reason and expiry time for an entry that goes to the trash now."""
-        return Displaced(reason=reason, expires_at=time.time() + self.retention_seconds)
+        return Displaced(reason=reason, expires_at=clock.wall() + self.retention_seconds)
 
     async def add_vm(self, vm: Vm, reason: DisplacedBy) -> list[TrashEntry]:
         """Move the files of the stopped *vm* to the trash; call before dropping its record.
@@ -183,7 +183,7 @@ class TrashStore:
                 if not directories:
                     return []
                 entries = await self._save_and_log_folder(
-                    Folder(id=folder_id, directories=directories, created_at=time.time(), vm=vm)
+                    Folder(id=folder_id, directories=directories, created_at=clock.wall(), vm=vm)
                 )
         return entries
 
@@ -208,7 +208,7 @@ class TrashStore:
                 folder = Folder(
                     id=folder_id,
                     directories={pool.name: directory},
-                    created_at=time.time(),
+                    created_at=clock.wall(),
                     files=tuple(files),
                     displaced=self.new_marker("orphan"),
                 )
@@ -287,7 +287,7 @@ class TrashStore:
         """Rebuild a VM's record from its leftover files, and add the VM to the trash."""
         images = list(self._inventory.images.values())
         vm = await salvage(self._pools, images, vm_id, name, directories, self.new_marker(reason))
-        folder = Folder(id=new_id(), directories=directories, created_at=time.time(), vm=vm)
+        folder = Folder(id=new_id(), directories=directories, created_at=clock.wall(), vm=vm)
         return await self._save_and_log_folder(folder)
 
     async def _save_and_log_folder(self, folder: Folder) -> list[TrashEntry]:

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from novacron.durable import make_directory, write_atomically
+from novacron.pacing import clock
 from novacron.parsing.project_names import project_of, short_name
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks.description import (
@@ -68,7 +69,7 @@ def files_directory(state_directory: Path) -> Path:
     # Path.glob would fail if another node removed its directory meanwhile.
     for abandoned in map(Path, glob.glob(f"{_PUBLIC_DIRECTORY}/*/dnsmasq-*")):
         with contextlib.suppress(OSError):
-            if abandoned.stat().st_mtime < time.time() - _ABANDONED_SECONDS:
+            if abandoned.stat().st_mtime < clock.wall() - _ABANDONED_SECONDS:
                 shutil.rmtree(abandoned)
                 abandoned.parent.rmdir()
     return _PUBLIC_DIRECTORY / hashlib.sha256(os.fsencode(path)).hexdigest()[:16]
@@ -327,6 +328,6 @@ class _Server:
 
 
 def _wait_until(condition: Callable[[], bool], seconds: float = TIMEOUT_SECONDS) -> None:
-    deadline = time.monotonic() + seconds
-    while not condition() and time.monotonic() < deadline:
+    deadline = clock.monotonic() + seconds
+    while not condition() and clock.monotonic() < deadline:
         time.sleep(_POLL_SECONDS)

@@ -10,12 +10,12 @@ import contextlib
 import logging
 import math
 import os
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_address, ip_interface
 from pathlib import Path
 from typing import Final
 
+from novacron.pacing import clock
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.networks.description import (
     BRIDGE_PREFIX,
@@ -87,10 +87,10 @@ class Gateways:
         problems: dict[int, VmError] = {}
         with _os_errors():
             self._sync_gateways(description, problems)
-        if _now() >= self._docker_checked_at + _RECHECK_SECONDS:
+        if clock.boot() >= self._docker_checked_at + _RECHECK_SECONDS:
             with _noting(problems, *(network.id for network in description.private_networks())):
                 docker.sync_forward_rules(wanted=_has_bridges(description))
-                self._docker_checked_at = _now() if _has_bridges(description) else math.inf
+                self._docker_checked_at = clock.boot() if _has_bridges(description) else math.inf
         return problems
 
     def renew(self, deadlines: Mapping[int, float]) -> None:
@@ -98,7 +98,7 @@ class Gateways:
 
         Raises VmUnavailableError.
         """
-        now = _now()
+        now = clock.boot()
         for network, deadline in deadlines.items():
             if self._deadlines.get(network, 0) <= now < deadline:
                 self._active.pop(network, None)  # another node may have served meanwhile
@@ -135,7 +135,7 @@ class Gateways:
         return {network for network in _gateway_ids(description) if self._remaining(network) > 0}
 
     def _remaining(self, network: int) -> float:
-        return min(self._deadlines.get(network, 0) - _now(), _KERNEL_LEASE_SECONDS)
+        return min(self._deadlines.get(network, 0) - clock.boot(), _KERNEL_LEASE_SECONDS)
 
     def _sync_gateways(self, description: HostDescription, problems: dict[int, VmError]) -> None:
         inspect = self._may_be_gateway or _gateway_ids(description)
@@ -148,7 +148,7 @@ class Gateways:
         transit_rules = self._forwarding.prepare(plans, interfaces)
         rewritten = self._write_tables(description, plans, interfaces, transit_rules)
         ended = set(previous) - {plan.network.id for plan in plans}
-        overdue = _now() >= self._leases_written_at + _RECHECK_SECONDS
+        overdue = clock.boot() >= self._leases_written_at + _RECHECK_SECONDS
         if rewritten or ended or (plans and overdue):
             self._write_leases(plans)
         by_name = {interface.name: interface for interface in interfaces}
@@ -159,7 +159,9 @@ class Gateways:
                 old = previous.get(network)
                 if old is None or not _is_in_place(plan, by_name):
                     self._activate(plan, plans, by_name[plan.bridge])
-                    pending[network] = [_now() + delay for delay in _ANNOUNCEMENT_DELAYS_SECONDS]
+                    pending[network] = [
+                        clock.boot() + delay for delay in _ANNOUNCEMENT_DELAYS_SECONDS
+                    ]
                     changed.append(plan)
                 elif (plan.forwards, set(plan.outside)) != (old.forwards, set(old.outside)):
                     changed.append(plan)
@@ -273,7 +275,7 @@ class Gateways:
             if network in self._servers:
                 self._servers[network].extend(self._remaining(network))
         run("nft", "-f", "-", stdin="\n".join(lines) + "\n")
-        self._leases_written_at = _now()
+        self._leases_written_at = clock.boot()
 
     def _write_addresses(self, plans: Sequence[GatewayPlan]) -> None:
         commands = []
@@ -317,10 +319,6 @@ class Gateways:
                 server.sync(plan, description.private_networks(), self._remaining(network))
 
 
-def _now() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-
 def _ip(commands: Sequence[str]) -> None:
     if commands:
         run("ip", "-batch", "-", stdin="\n".join(commands) + "\n")
@@ -351,7 +349,7 @@ def _is_in_place(plan: GatewayPlan, interfaces: Mapping[str, Interface]) -> bool
 
 def _announce(plan: GatewayPlan, times: list[float]) -> list[float]:
     """Announce the gateway's addresses if one of *times* has come; return the others."""
-    now = _now()
+    now = clock.boot()
     if times and times[0] <= now:
         mac = gateway_mac(plan.network.id)
         addresses = [(plan.bridge, mac, address.ip) for address in plan.bridge_addresses]

@@ -8,10 +8,10 @@ import re
 import select
 import socket
 import subprocess
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.vm.networks.kernel import netlink
 from novacron.vm.networks.kernel.commands import TIMEOUT_SECONDS, CommandError, require_program
@@ -97,7 +97,7 @@ def _load(owner: subprocess.Popen[bytes], line: str, table: Table) -> None:
     assert owner.stdin is not None
     assert owner.stderr is not None
     owner.stdin.write(f"{line}\n".encode())  # one line is one transaction
-    deadline, errors = time.monotonic() + TIMEOUT_SECONDS, ""
+    deadline, errors = clock.monotonic() + TIMEOUT_SECONDS, ""
     while not table.exists():
         if select.select([owner.stderr], [], [], POLL_SECONDS)[0]:
             errors += owner.stderr.read(4096).decode(errors="replace")
@@ -107,7 +107,7 @@ def _load(owner: subprocess.Popen[bytes], line: str, table: Table) -> None:
                 why=error[1],
                 remedy="use Linux 5.12 and nftables 1.0, or newer ones",
             )
-        if owner.poll() is not None or time.monotonic() >= deadline:
+        if owner.poll() is not None or clock.monotonic() >= deadline:
             raise CommandError(
                 "cannot load the rules of a probe",
                 why=errors.strip()[:300] or f"nft did not respond within {TIMEOUT_SECONDS:g} s",

@@ -12,12 +12,12 @@ import os
 import random
 import select
 import socket
-import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.networks import tap
@@ -127,7 +127,7 @@ class _Probe:
         self._table = stack.enter_context(temporary_tables(self._rules()))
 
     def run(self) -> PathReport:
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = clock.monotonic() + PATIENCE_SECONDS
         outcomes = {step.title: self._take(step, deadline) for step in self._steps}
         passed = [title for title, loss in outcomes.items() if loss is None]
         losses = [loss for loss in outcomes.values() if loss is not None]
@@ -261,12 +261,12 @@ class _Probe:
         self._trace.take()
         resend = 0.0
         while True:
-            if time.monotonic() >= resend:
+            if clock.monotonic() >= resend:
                 # The bridge learns from this frame where the neighbour is, and passes it nowhere.
                 _send(neighbour, probe_packets.ethernet(neighbour.mac, neighbour.mac, b""))
                 _send(guest, probe_packets.ethernet(guest.mac, target, step.packet))
-                resend = time.monotonic() + RESEND_SECONDS
-            is_late = time.monotonic() >= deadline
+                resend = clock.monotonic() + RESEND_SECONDS
+            is_late = clock.monotonic() >= deadline
             watched = [receiver.descriptor, self._trace.socket.fileno()]
             select.select(watched, [], [], RESEND_SECONDS)
             frames = _receive(receiver)

@@ -8,13 +8,13 @@ import logging
 import os
 import select
 import socket
-import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from novacron.durable import write_atomically
+from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 from novacron.vm.networks import tap
 from novacron.vm.networks.description import (
@@ -44,11 +44,6 @@ FORWARD_CHECK_INTERVAL_SECONDS: Final = 10.0
 MIN_PAUSE_SECONDS: Final = 0.05
 FIRST_ECHO_SECONDS: Final = 2.0
 _HOST: Final = 0  # in place of a network id, for a failure while no network is described
-
-
-def now() -> float:
-    """Return the time on the clock of gateway deadlines, which counts a suspend too."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class Reconciler:
@@ -83,7 +78,7 @@ class Reconciler:
 
     def seconds_to_repair(self) -> float | None:
         """Return how long until :meth:`repair` is due; None while there is nothing to maintain."""
-        return None if self._next_repair is None else max(0.0, self._next_repair - now())
+        return None if self._next_repair is None else max(0.0, self._next_repair - clock.boot())
 
     def sockets(self) -> list[socket.socket]:
         """Return the sockets that call for :meth:`handle_events` when they are readable."""
@@ -92,7 +87,7 @@ class Reconciler:
     def handle_events(self) -> None:
         """Make the repair due if rules were lost, return beacons, and act on those that came back."""
         if self._rule_losses is not None and self._rule_losses.take():
-            self._next_repair = now()
+            self._next_repair = clock.boot()
         self._receive_beacons({})
 
     def check_host(self) -> None:
@@ -165,8 +160,8 @@ class Reconciler:
         """
         waiting = {id: deputies[id] for id in deputies.keys() & self._deadlines.keys()}
         earned: dict[int, float] = {}
-        give_up = now() + FIRST_ECHO_SECONDS
-        while self._beacons is not None and waiting and now() < give_up:
+        give_up = clock.boot() + FIRST_ECHO_SECONDS
+        while self._beacons is not None and waiting and clock.boot() < give_up:
             self._beacons.send(waiting)
             select.select([self._beacons.socket], [], [], FIRST_ECHO_SECONDS / 8)
             earned |= self._receive_beacons(waiting)
@@ -188,7 +183,9 @@ class Reconciler:
     def _deputies(self) -> dict[int, str]:
         # An expired gateway must stay down, since its deputy may be taking over.
         entrusted = self._entrusted.items()
-        return {id: deputy for id, (deputy, _) in entrusted if self._deadlines.get(id, 0) > now()}
+        return {
+            id: deputy for id, (deputy, _) in entrusted if self._deadlines.get(id, 0) > clock.boot()
+        }
 
     def _receive_beacons(self, candidates: Mapping[int, str]) -> dict[int, float]:
         """Extend the entrusted gateways, and return the deadlines that *candidates* have granted."""
@@ -201,7 +198,7 @@ class Reconciler:
 
     def _set_deadlines(self, deadlines: Mapping[int, float]) -> None:
         before, self._deadlines = self._deadlines, self._deadlines | dict(deadlines)
-        moment = now()
+        moment = clock.boot()
         self._deadlines = {id: end for id, end in self._deadlines.items() if end > moment}
         self._save(self._saved_deadlines, self._deadlines)
         self._gateways.renew(deadlines)
@@ -218,7 +215,7 @@ class Reconciler:
         everything = [_HOST, *(network.id for network in description.networks)]
         private = [_HOST, *(network.id for network in description.private_networks())]
         # Scheduled first, so that not even a defect below ends the repairs or makes them spin.
-        self._next_repair = now() + REPAIR_INTERVAL_SECONDS
+        self._next_repair = clock.boot() + REPAIR_INTERVAL_SECONDS
         unsafe: dict[int, VmError] = {}
         others: dict[int, VmError] = {}
         self._unsafe = unsafe
@@ -235,7 +232,7 @@ class Reconciler:
         self._sync_tap_rules()
         if description.private_networks():
             with recording(others, *private):
-                self._beacons = self._beacons or Beacons(now)
+                self._beacons = self._beacons or Beacons(clock.boot)
                 self._beacons.send(self._deputies())
         if (layout := self._layout) is not None:
             for port in [port for port in layout.detached if port.network not in unsafe]:
@@ -245,16 +242,16 @@ class Reconciler:
             others = layout.warnings | others | layout.problems
         self._report(others | unsafe)
         if description.networks or self._problems:
-            self._schedule(now() + REPAIR_INTERVAL_SECONDS)
+            self._schedule(clock.boot() + REPAIR_INTERVAL_SECONDS)
         else:
             self._retire()
 
     def _sync_tap_rules(self) -> None:
         networks = self._description.networks
         wanted = bool(self.allowed_bridges) or any(one.kind == "lan" for one in networks)
-        if wanted != self._wants_tap_rules or (wanted and now() >= self._tap_rules_due):
+        if wanted != self._wants_tap_rules or (wanted and clock.boot() >= self._tap_rules_due):
             self._wants_tap_rules = wanted
-            self._tap_rules_due = now() + FORWARD_CHECK_INTERVAL_SECONDS
+            self._tap_rules_due = clock.boot() + FORWARD_CHECK_INTERVAL_SECONDS
             try:
                 sync_tap_rules(wanted=wanted)
             except VmError as exc:
@@ -285,16 +282,16 @@ class Reconciler:
 
     def _sync_links(self) -> None:
         self._changes = self._changes or netlink.link_changes()
-        if self._changes.take() or self._layout is None or now() >= self._links_due:
+        if self._changes.take() or self._layout is None or clock.boot() >= self._links_due:
             self._layout = None
             self._layout = sync_links(
                 self._description, self.allowed_bridges, self.wireguard, self._unfiltered
             )
-            self._links_due = now() + LINK_CHECK_INTERVAL_SECONDS
+            self._links_due = clock.boot() + LINK_CHECK_INTERVAL_SECONDS
 
     def _schedule(self, latest: float) -> None:
         expiry = self._gateways.next_expiry()
-        soonest = latest if expiry is None else max(expiry, now() + MIN_PAUSE_SECONDS)
+        soonest = latest if expiry is None else max(expiry, clock.boot() + MIN_PAUSE_SECONDS)
         self._next_repair = min(latest, soonest)
 
     def _retire(self) -> None:

@@ -7,12 +7,12 @@ import io
 import itertools
 import posixpath
 import re
-import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import trio
 
+from novacron.pacing import clock
 from novacron.system.system_calls import start_writeback
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.storage.files import remove_directory_tree
@@ -125,10 +125,10 @@ class Preparer:
 
     def _report(self, read_bytes: int) -> None:
         trio.from_thread.check_cancelled()
-        if time.monotonic() - self._reported_at >= POLL_INTERVAL_SECONDS:
+        if clock.monotonic() - self._reported_at >= POLL_INTERVAL_SECONDS:
             trio.from_thread.run_sync(self._progress, "unpacking", read_bytes, self._total_bytes)
             trio.from_thread.run(self._check_space)
-            self._reported_at = time.monotonic()
+            self._reported_at = clock.monotonic()
 
 
 async def prepare(

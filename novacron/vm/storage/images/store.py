@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from functools import partial
 from importlib import import_module
 
 import trio
 
 from novacron.files.stored import new_id
+from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image
 from novacron.vm.storage.drivers import pool_driver
@@ -68,7 +68,7 @@ async def accept(
             sha256=received.sha256,
             size_bytes=found.size_bytes,
             file_bytes=received.size_bytes,
-            created_at=time.time(),
+            created_at=clock.wall(),
             source=received.source,
         )
         ending = SUFFIXES[found.format] if found.kind == "disk" else f".{found.kind}"

@@ -9,7 +9,6 @@ A host's place in the table is also its place among the records of each VM.
 from __future__ import annotations
 
 import json
-import time
 import zlib
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
@@ -19,6 +18,7 @@ from typing import Final, Protocol, TypeVar
 
 import trio
 
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.units import KIB
 from novacron.vm.errors import VmCapacityError
@@ -52,7 +52,7 @@ class Host(Record):
 
     @property
     def silent_seconds(self) -> float:
-        return abs(time.time() - self.renewed_at)
+        return abs(clock.wall() - self.renewed_at)
 
     def has_open(self, lv: str) -> bool:
         return lv in self.claims and lv not in self.idle and self.silent_seconds < LIVE_SECONDS
@@ -209,7 +209,7 @@ class Hosts:
 
     async def _write(self, place: int, claims: frozenset[str], idle: frozenset[str]) -> None:
         table = await self._group.get(HOSTS)
-        content = Host(self._group.node, claims, idle, time.time()).encode()
+        content = Host(self._group.node, claims, idle, clock.wall()).encode()
         # A write that fails may have arrived, or not.
         self._claims &= claims
         self._idle |= idle

@@ -7,10 +7,10 @@ metadata publishes, renames or replaces any number of volumes.
 from __future__ import annotations
 
 import posixpath
-import time
 from collections.abc import Mapping
 from typing import Final, Literal
 
+from novacron.pacing import clock
 from novacron.vm.storage.lvm.service.messages import Volume as Lv
 
 NAME, LAYOUT, CREATED, MOVED = "name", "layout", "created", "moved"
@@ -25,7 +25,7 @@ DIRECTORY_MARKER: Final = ".directory"
 
 
 def new_tags(name: str, layout: Layout) -> dict[str, str]:
-    return {NAME: name, LAYOUT: layout, CREATED: f"{time.time():.3f}"}
+    return {NAME: name, LAYOUT: layout, CREATED: f"{clock.wall():.3f}"}
 
 
 def name_of(lv: Lv) -> str:

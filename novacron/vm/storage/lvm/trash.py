@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Iterable
 
+from novacron.pacing import clock
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.storage import qcow2
 from novacron.vm.storage.lvm import allocation, chains
@@ -26,7 +26,7 @@ class LvmTrash(PoolTrash):
         async with self._group.changing() as change:
             if (found := change.index.below(source)) and change.index.below(target):
                 raise self._move_conflict(source, target)
-            now = f"{time.time():.3f}"
+            now = f"{clock.wall():.3f}"
             await change.commit(
                 {
                     lv.name: {**lv.tags, NAME: target + name.removeprefix(source), MOVED: now}

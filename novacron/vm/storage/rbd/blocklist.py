@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.vm.storage.pool import PoolUnavailableError
 from novacron.vm.storage.rbd.server import RbdServer
@@ -47,7 +48,7 @@ class ShortEntry(Record):
 
 
 def _is_short(expires_at: float) -> bool:
-    return expires_at < time.time() + SHORT_SECONDS
+    return expires_at < clock.wall() + SHORT_SECONDS
 
 
 class Blocklist:

@@ -11,7 +11,6 @@ import contextlib
 import logging
 import random
 import secrets
-import time
 from collections.abc import AsyncIterator, Mapping
 from pathlib import PurePosixPath
 from typing import Any, Final, Self
@@ -20,6 +19,7 @@ import trio
 from pydantic import Field
 
 from novacron.files.stored import Stored
+from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.storage.files import missing_volume_error
 from novacron.vm.storage.rbd.client import CephClient
@@ -39,7 +39,7 @@ class Entry(Stored):
     bitmaps: dict[str, str] = Field(default_factory=dict)
     """The snapshot at which each dirty bitmap begins; empty until the backing volume has one."""
     opened: bool = False  # whether anything may have written to it
-    created_at: float = Field(default_factory=time.time)
+    created_at: float = Field(default_factory=clock.wall)
 
     def snapshots(self) -> set[str]:
         return {self.snapshot, *self.bitmaps.values()} - {""}

@@ -15,7 +15,6 @@ import trio
 import trio.testing
 
 from bench.servers.etcd import EtcdCluster
-from novacron.cluster.fence.heartbeat import boot_time
 from novacron.cluster.fence.owners import Owner
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.etcd.connection import Address
@@ -29,6 +28,7 @@ from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.locks import locked_volume
 from novacron.orchestration.nodes.vm_catalog.records import VmRecord
 from novacron.orchestration.storage.requests import TakeSnapshot
+from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.storage import pool_identity
 from novacron.vm.storage.volumes import directory_of
@@ -408,7 +408,7 @@ async def test_a_node_that_restarts_without_a_quorum_shows_a_vm_as_paused_only_o
         assert node.process() != "T"
         assert not guest.freeze_reason
 
-        await node.parts.hosted.set_watchdog([guest.id], boot_time())
+        await node.parts.hosted.set_watchdog([guest.id], clock.boot())
         await until(lambda: node.process() == "T" and guest.freeze_reason, "its pause")
         for one in nodes:
             one.cut = False

@@ -44,8 +44,8 @@ async def cpu(kept: UsageStore, span: str) -> dict[int, float | None]:
 
 @pytest.fixture
 def clock(monkeypatch) -> SimpleNamespace:
-    clock = SimpleNamespace(now=MIDNIGHT, time=lambda: clock.now)
-    monkeypatch.setattr(store, "time", clock)
+    clock = SimpleNamespace(now=MIDNIGHT, wall=lambda: clock.now)
+    monkeypatch.setattr(store, "clock", clock)
     return clock
 
 

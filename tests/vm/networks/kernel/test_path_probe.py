@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from bench.lab.netns import Lab, run
+from novacron.pacing import clock
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.networks import tap
 from novacron.vm.networks.description import Gateway, Lan, PrivateNetwork
@@ -28,7 +29,6 @@ from novacron.vm.networks.kernel import (
     probe_packets,
 )
 from novacron.vm.networks.kernel.commands import CommandError
-from novacron.vm.networks.kernel.reconciler import now
 from novacron.vm.networks.messages import PathReport
 from tests.prerequisites import require_root, unavailable
 from tests.vm.networks.kernel.gateway_fixtures import require_programs
@@ -110,7 +110,7 @@ class Site:
             self._wire = lab.enter(socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0x0300))
         self._wire.setblocking(False)
         with self.namespace.entered():
-            self.host.reconciler.renew({BACKEND: now() + 3600})
+            self.host.reconciler.renew({BACKEND: clock.boot() + 3600})
         assert self.host.apply(networks=NETWORKS, ports=[port(LAN, 1), port(LAN, 2)]) == {}
 
     def probe(self, network: int) -> PathReport:

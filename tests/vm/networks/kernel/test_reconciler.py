@@ -14,9 +14,10 @@ from typing import Any
 import pytest
 
 from bench.lab.netns import Lab
+from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.networks.description import Gateway, Lan, Peer, port_name
-from novacron.vm.networks.kernel import beacons, commands, gateway, reconciler, tunnels
+from novacron.vm.networks.kernel import beacons, commands, reconciler, tunnels
 from novacron.vm.networks.kernel.namespace_lock import NamespaceLock
 from novacron.vm.networks.tap import TapExistsError
 from tests.prerequisites import require_root
@@ -128,7 +129,7 @@ def test_a_successor_changes_nothing_and_repairs_without_the_node(
 def test_a_gateway_keeps_its_lease_and_its_server_across_a_restart(host: Host) -> None:
     def renew(seconds: float) -> None:
         with host.namespace.entered():
-            host.reconciler.renew({1: reconciler.now() + seconds})
+            host.reconciler.renew({1: clock.boot() + seconds})
 
     def servers() -> list[str]:
         return re.findall(r'"dnsmasq",pid=(\d+)', host.namespace.run(["ss", "-ulpn"]))[:1]
@@ -244,9 +245,8 @@ def test_a_flush_of_the_rules_makes_the_repair_due(
 def test_an_entrusted_gateway_works_only_while_its_deputy_responds(
     lab: Lab, host: Host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    deputy, clock, skipped = Host(lab, "b", tmp_path), reconciler.now, [0.0]
-    monkeypatch.setattr(reconciler, "now", lambda: clock() + skipped[0])
-    monkeypatch.setattr(gateway, "_now", reconciler.now)
+    deputy, boot, skipped = Host(lab, "b", tmp_path), clock.boot, [0.0]
+    monkeypatch.setattr(clock, "boot", lambda: boot() + skipped[0])
     monkeypatch.setattr(beacons, "LEASE_SECONDS", 1000)
     cable = lab.veth(host.namespace, deputy.namespace)
     peers = [Peer(address=cable.address_a), Peer(address=cable.address_b)]
@@ -258,7 +258,7 @@ def test_an_entrusted_gateway_works_only_while_its_deputy_responds(
     def entrust(address: str, patience_seconds: float) -> list[int]:
         monkeypatch.setattr(reconciler, "FIRST_ECHO_SECONDS", patience_seconds)
         with host.namespace.entered():
-            host.reconciler.renew({1: reconciler.now() + 1e6})
+            host.reconciler.renew({1: clock.boot() + 1e6})
             return host.reconciler.entrust({1: address})
 
     def serves_after(seconds: float) -> bool:

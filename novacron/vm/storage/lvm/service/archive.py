@@ -11,11 +11,11 @@ import gzip
 import json
 import logging
 import re
-import time
 import zlib
 from pathlib import Path
 
 from novacron.durable import make_directory, write_durably
+from novacron.pacing import clock
 from novacron.record import Record
 from novacron.vm.storage.lvm.service import metadata
 from novacron.vm.storage.lvm.service.devices import Device
@@ -98,9 +98,9 @@ class Archive:
 
     def note(self, found: Metadata, device: Device) -> None:
         """Save a version that is new. A full disk of the host must not take the pool from its VMs."""
-        if found is self._noted and not (self.failure and time.monotonic() >= self._retry_at):
+        if found is self._noted and not (self.failure and clock.monotonic() >= self._retry_at):
             return
-        self._noted, self._retry_at = found, time.monotonic() + RETRY_SECONDS
+        self._noted, self._retry_at = found, clock.monotonic() + RETRY_SECONDS
         try:
             self.save(found, device)
             self.failure = ""

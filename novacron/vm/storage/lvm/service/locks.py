@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from novacron.pacing import clock
 from novacron.vm.errors import VmUnresponsiveError
 
 WAIT_SECONDS = 20.0
@@ -31,9 +32,9 @@ def file_held(path: Path, work: str) -> Iterator[int]:
     """Lock a file, and yield its descriptor. The lock lasts while any process has that open."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        deadline = time.monotonic() + WAIT_SECONDS
+        deadline = clock.monotonic() + WAIT_SECONDS
         while not _try_lock(descriptor, fcntl.LOCK_EX):
-            if time.monotonic() >= deadline:
+            if clock.monotonic() >= deadline:
                 raise _stuck_error(work)
             time.sleep(_POLL_SECONDS)
         yield descriptor

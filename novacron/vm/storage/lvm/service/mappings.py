@@ -10,10 +10,10 @@ import contextlib
 import os
 import stat
 import threading
-import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage.lvm.service import direct_io, locks
 from novacron.vm.storage.lvm.service.groups import HostGroup, own_volume
@@ -103,7 +103,7 @@ class Mappings:
             with contextlib.suppress(FileNotFoundError):
                 for stray in set(os.listdir(self._directory)) - names:
                     (self._directory / stray).unlink()
-            now = time.monotonic()
+            now = clock.monotonic()
             self._last_used = {name: self._last_used.get(name, now) for name in names}
             for name, last_used in list(self._last_used.items()):
                 if now - last_used >= IDLE_SECONDS and not self._remove(name):
@@ -141,7 +141,7 @@ class Mappings:
                 return path
         number = self._mapper.load(self._group.uuid, name, device, spans)
         self._origins.save(name, device)
-        self._last_used[name] = time.monotonic()
+        self._last_used[name] = clock.monotonic()
         with contextlib.suppress(FileNotFoundError):
             node = path.lstat()
             if (node.st_rdev, node.st_uid, node.st_mode) == (number, owner, stat.S_IFBLK | 0o600):

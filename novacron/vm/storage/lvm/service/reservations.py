@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from novacron.pacing import clock
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.storage.lvm.service import reservation_commands as commands
 from novacron.vm.storage.lvm.service.messages import LockedOutError
@@ -49,12 +50,12 @@ CHECK_PATHS: Final = "check the paths with multipath -ll"
 
 def _after_transitions(attempt: Callable[[], Result]) -> Result:
     """Repeat an *attempt* while it fails for a path that is in transition. Raises VmError."""
-    deadline = time.monotonic() + TRANSITION_SECONDS
+    deadline = clock.monotonic() + TRANSITION_SECONDS
     while True:
         try:
             return attempt()
         except TransitionError as exc:
-            if time.monotonic() > deadline:
+            if clock.monotonic() > deadline:
                 why = f"its paths have been in transition for {TRANSITION_SECONDS:g} s"
                 raise VmUnavailableError(
                     "cannot reach the array", why=why, remedy=CHECK_PATHS

@@ -6,6 +6,7 @@ import contextlib
 import threading
 import time
 
+from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage.lvm.service import direct_io, physical_volume, tags
 from novacron.vm.storage.lvm.service.archive import lasting_id
@@ -23,7 +24,7 @@ class _Probe(threading.Thread):
     def __init__(self, device: Device) -> None:
         super().__init__(name=f"probe {device.name}", daemon=True)
         self.device = device
-        self.began = time.monotonic()
+        self.began = clock.monotonic()
         self.group: Metadata | None = None
         self.remains: Metadata | None = None
         self.damage = ""
@@ -61,7 +62,7 @@ class Search:
                 for probe in probes
                 if probe.group and probe.group.uuid == uuid and probe.group.is_ours
             }
-            oldest_awaited = time.monotonic() - (COPY_SECONDS if found else SEARCH_SECONDS)
+            oldest_awaited = clock.monotonic() - (COPY_SECONDS if found else SEARCH_SECONDS)
             if all(probe.began < oldest_awaited for probe in pending):
                 break
             time.sleep(_POLL_SECONDS)

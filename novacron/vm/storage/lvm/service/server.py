@@ -18,7 +18,6 @@ import socket
 import struct
 import sys
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -26,6 +25,7 @@ from typing import Any
 
 import novacron
 from novacron.errors import NovaCronError
+from novacron.pacing import clock
 from novacron.system import exits
 from novacron.vm.errors import VmUnavailableError, VmUnresponsiveError
 from novacron.vm.privileged.packets import (
@@ -74,16 +74,16 @@ class Server:
         """
         source = Path(novacron.__file__)
         version, socket_id = file_version(source), self._path and file_id(self._path)
-        last_work = next_sweep = time.monotonic()
+        last_work = next_sweep = clock.monotonic()
         while socket_id == (self._path and file_id(self._path)):
-            timeout = max(0.0, next_sweep - time.monotonic())
+            timeout = max(0.0, next_sweep - clock.monotonic())
             ready = select.select([self._listener, stop], [], [], timeout)[0]
             if stop in ready or version != file_version(source):
                 break
             self._threads = [thread for thread in self._threads if thread.is_alive()]
             if ready:
                 self._accept()
-            now = time.monotonic()
+            now = clock.monotonic()
             if ready or self._threads:
                 last_work = now
             if now >= next_sweep:
@@ -95,9 +95,9 @@ class Server:
                         self._path.unlink()
                     break
         self._listener.close()
-        deadline = time.monotonic() + STOP_SECONDS
+        deadline = clock.monotonic() + STOP_SECONDS
         for thread in self._threads:
-            thread.join(max(0.0, deadline - time.monotonic()))
+            thread.join(max(0.0, deadline - clock.monotonic()))
 
     def _accept(self) -> None:
         with contextlib.suppress(OSError), contextlib.ExitStack() as stack:

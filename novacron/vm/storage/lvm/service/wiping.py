@@ -7,11 +7,11 @@ or has taken over from another, starts again.
 from __future__ import annotations
 
 import logging
-import time
 from pathlib import Path
 from typing import Any
 
 from novacron.durable import fsync_directory, make_directory, write_atomically, write_durably
+from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.storage.lvm.service import direct_io, locks
 from novacron.vm.storage.lvm.service.blanking import Blanker, BrokenGuaranteeError
@@ -39,7 +39,7 @@ def wipe(call: Call, request: Wipe) -> dict[str, Any]:
         progress = _progress_file(call, request.group, volume.name)
         done = _wiped_bytes(progress)
         if done < volume.size_bytes:
-            deadline = time.monotonic() + STEP_SECONDS
+            deadline = clock.monotonic() + STEP_SECONDS
             with mappings.opened_for_wiping(volume.name) as descriptor:
                 is_trusted = not progress.with_name(_DISTRUST).exists()
                 blanker = Blanker(descriptor, lun, is_trusted=is_trusted)
@@ -54,7 +54,7 @@ def wipe(call: Call, request: Wipe) -> dict[str, Any]:
                     except OSError as exc:
                         raise direct_io.explain(exc, f"cannot wipe {volume.name}") from exc
                     done, load_bytes = done + length, blanker.load_bytes
-                    if time.monotonic() >= deadline:
+                    if clock.monotonic() >= deadline:
                         break
             make_directory(progress.parent)
             write_atomically(progress, str(done).encode())

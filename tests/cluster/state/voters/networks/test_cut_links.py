@@ -11,8 +11,9 @@ import pytest
 import trio
 
 from novacron.cluster.fence.core import HEARTBEAT_SECONDS
-from novacron.cluster.fence.heartbeat import Heartbeat, boot_time
+from novacron.cluster.fence.heartbeat import Heartbeat
 from novacron.cluster.state.errors import StateError
+from novacron.pacing import clock
 from tests.cluster.state.voters.networks.hosts import (
     ETCD_PORT,
     Host,
@@ -40,7 +41,7 @@ async def leases_kept(hosts: Sequence[Host]) -> AsyncIterator[None]:
 
     async def watch(host: Host, heartbeat: Heartbeat) -> None:
         while True:
-            assert heartbeat.lease.seconds_left(boot_time()) > 0, f"{host.name} lost its lease"
+            assert heartbeat.lease.seconds_left(clock.boot()) > 0, f"{host.name} lost its lease"
             await trio.sleep(0.1)
 
     async with trio.open_nursery() as nursery:
