@@ -40,7 +40,8 @@ def _for_change(checkout: Checkout, every: list[str]) -> dict[str, str]:
     print(f"Files changed since {base[:8]}: {len(changed)}.")
     costs = checkout.costs()
     selection = Selection(checkout.root, checkout.files(), changed)
-    chosen, left_out = checks.for_change(every, selection, costs, checkout.changed_since_parts())
+    waited = checkout.commits_since_passed([one for one in every if one not in checks.WHOLE], base)
+    chosen, left_out = checks.for_change(selection, costs, waited, checkout.changed_since_parts())
     if left_out:
         print(
             f"Affected files of slow tests that are over the budget: {len(left_out)}, with "

@@ -89,6 +89,15 @@ class Checkout:
         changed = {commit: self.changed_since(commit) for commit in set(parts.values())}
         return {test: changed[commit] for test, commit in parts.items()}
 
+    def commits_since_passed(self, tests: Iterable[str], base: str) -> dict[str, int]:
+        """How long ago each test has passed in a full run: in a part of one, or else at *base*."""
+        parts = self.parts()
+        since = {
+            commit: int(self._git("rev-list", "--count", f"{commit}..HEAD"))
+            for commit in {base, *parts.values()}
+        }
+        return {test: since[parts.get(test, base)] for test in tests}
+
     def still_counts(self, commit: str) -> bool:
         """A result does not after a rebase, nor after tests have moved from one check to another."""
         return self._is_known(commit) and SUITES not in self.changed_since(commit)

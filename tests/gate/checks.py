@@ -25,32 +25,28 @@ def all_checks(files: Iterable[str]) -> list[str]:
 
 
 def for_change(
-    checks: Iterable[str],
     selection: Selection,
     costs: Mapping[str, float],
+    waited: Mapping[str, int],
     since_parts: Mapping[str, Collection[str]] | None = None,
 ) -> tuple[dict[str, str], set[str]]:
     """Return the checks to run, each with its reason, and the affected ones over the budget.
 
+    *waited* has every file of tests, with the commits since its recorded pass.
     *since_parts* has the files that have changed since a test passed in a part of a full run.
     """
     chosen = dict.fromkeys(ALWAYS, "always")
     if native := selection.native_reason():
         chosen[NATIVE] = native
     distances = {}
-    for test in checks:
-        if test in WHOLE:
-            continue
+    for test in waited:
         changes = selection.changes_for(test, *(_LAB_RUNNERS if test.startswith(LAB) else ()))
         if since_parts and test in since_parts:
             changes = {path: steps for path, steps in changes.items() if path in since_parts[test]}
         if changes:
             distances[test] = changes
-    left_out = budget.over_budget(distances, costs)
-    for test, changes in distances.items():
-        if test not in left_out:
-            chosen[test] = min(sorted(changes), key=changes.__getitem__)
-    return chosen, left_out
+    chosen |= sorted(budget.choose(distances, waited, costs).items())
+    return chosen, distances.keys() - chosen.keys()
 
 
 def of_parts(checks: list[str], parts: Iterable[str], passed: Mapping[str, str]) -> dict[str, str]:

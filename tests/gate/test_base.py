@@ -164,3 +164,13 @@ def test_a_part_is_a_check_or_a_directory():
     assert list(checks.of_parts(CHECKS, ["tests/vm/", "lint"], {})) == [A, LINT]
     with pytest.raises(checks.UnknownPartError, match="tests/v:"):
         checks.of_parts(CHECKS, ["tests/v"], {})
+
+
+def test_a_file_has_waited_since_its_part_or_else_since_the_base(checkout):
+    base = checkout.head()
+    commit(checkout, one="changed")
+    progress = Progress(checkout)
+    progress.record([A], [], {})
+    progress.publish_parts(CHECKS)
+    commit(checkout)
+    assert checkout.commits_since_passed([A, B], base) == {A: 1, B: 2}

@@ -81,8 +81,9 @@ def test_a_full_run_goes_on_after_a_fix_and_then_spares_unchanged_tests(checkout
     status, output, targets = gate(checkout, "--all", "rest")
     assert (status, checkout.base()) == (0, first)
     assert targets == {"develop", "lab", "provider"}
+    assert checkout.costs().keys() == {f"tests/test_{name}.py" for name in ("a", "b", "quick")}
 
-    commit(checkout)
+    commit(checkout, **{COSTS: "#\n3 tests/test_a.py\n3 tests/test_b.py\n"})
     status, output, targets = gate(checkout)
     assert (status, checkout.base()) == (0, first)
     assert "test_a.py" not in output
@@ -94,7 +95,15 @@ def test_a_full_run_goes_on_after_a_fix_and_then_spares_unchanged_tests(checkout
     assert "  tests/test_b.py\n" in output
     assert "test_a.py" not in output
     assert targets == {"develop", "lab", "provider", "lint", "lint-provider"} | TEST_TARGETS
-    assert checkout.costs().keys() == {f"tests/test_{name}.py" for name in ("a", "b", "quick")}
+
+
+def test_a_cheap_file_fails_a_plain_run_whose_change_does_not_reach_it(checkout):
+    base = checkout.head()
+    commit(checkout, **{BASE: base, COSTS: "#\n3 tests/test_a.py\n2 tests/test_b.py\n"})
+    status, output, _ = gate(checkout)
+    assert status == 1
+    assert "== FAILED: tests/test_b.py\n" in output
+    assert "test_a.py" not in output
 
 
 def test_an_affected_test_over_the_budget_is_left_to_the_full_run(checkout):
@@ -103,7 +112,7 @@ def test_an_affected_test_over_the_budget_is_left_to_the_full_run(checkout):
     commit(checkout, **{BASE: base, COSTS: costs, "requirements.lock": ""})
     output = gate(checkout, "--list")[1]
     assert "over the budget: 1, " in output
-    assert "tests/test_b.py: requirements.lock" in output
+    assert "tests/test_b.py: waited longest" in output
     assert "test_a.py" not in output
     assert "tests/test_a.py: --all" in gate(checkout, "--all", "--list")[1]
 

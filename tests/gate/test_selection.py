@@ -84,7 +84,8 @@ def test_a_change_chooses_the_checks_that_reach_it(tmp_path, changed, expected):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     selection = Selection(tmp_path, SAMPLE, [changed])
-    chosen, _ = checks.for_change(checks.all_checks(SAMPLE), selection, {})
+    tests = set(checks.all_checks(SAMPLE)) - {*checks.WHOLE}
+    chosen, _ = checks.for_change(selection, {}, dict.fromkeys(tests, 1))
     names = {Path(check).stem.removeprefix("test_") for check in chosen}
     assert names == {"lint", "provider", "quick", "qemu10", "hosts", *expected}
 
