@@ -1,0 +1,19 @@
+"""Gives the world its pools, each host its QEMU, and each run of a node its access to both."""
+
+from __future__ import annotations
+
+
+def equip_world(world):
+    """Called once, when the hosts exist and before any of them is equipped."""
+
+
+def equip_host(host):
+    """Called once for each host, before it is first powered on."""
+
+
+def equip_boot(boot):
+    """Called in the node's process, before its components are constructed."""
+
+
+def equip_components(boot, components):
+    """Called with the constructed *components* by name, before the first of them starts."""
