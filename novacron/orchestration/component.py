@@ -28,6 +28,7 @@ from novacron.orchestration.host.hooks import Hooks
 
 if TYPE_CHECKING:
     from novacron.orchestration.host import Host
+    from novacron.vm.qemu.processes import Processes
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -117,13 +118,19 @@ class Orchestration(Announcer, ObservableComponent):
             self.hooks,
         )
         self.peer_access.follow_data_network(self._data_network)
-        self.host = build_host(self.context, self.request_missing_handlers)
+        self.host = build_host(self.context, self.host_processes(), self.request_missing_handlers)
         self._has_host, self._load_deadline = True, None
         for feature in self.features.values():
             feature.attach(self.host, self.context)
         for feature in self.features.values():
             await feature.add_pools()
         self.warn(await open_host(self.host, self.context.own.id))
+
+    def host_processes(self) -> Processes:
+        """Return the way to this host's launcher and QEMUs, which every feature uses."""
+        from novacron.vm.qemu import local_processes
+
+        return local_processes
 
     def _data_network(self) -> str:
         from novacron.orchestration.frame.records.data_network import named_network

@@ -23,7 +23,6 @@ from novacron.files.hung_mounts import run_or_abandon
 from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.system.guest_ram import GuestRam
-from novacron.system.unix_sockets import listener_pid
 from novacron.vm import companions, device_volumes
 from novacron.vm.devices import registry, tap_records
 from novacron.vm.devices.device import LaunchContext
@@ -41,7 +40,6 @@ from novacron.vm.qemu import (
     error_log,
     launch_attempts,
     loopback_guard,
-    processes,
     ram,
     run_records,
 )
@@ -58,7 +56,7 @@ from novacron.vm.qemu.launch_attempts import Deadline
 from novacron.vm.qemu.launcher import Launch, Launcher
 from novacron.vm.qemu.memory_limit import MemoryLimit
 from novacron.vm.qemu.passed_devices import InheritedDevices
-from novacron.vm.qemu.processes import Process
+from novacron.vm.qemu.processes import Process, Processes
 from novacron.vm.qemu.ram_padding import incoming_is_padded
 from novacron.vm.qemu.run_directory import HARDWARE_FILE, START_MARKER, prepare_run_directory
 from novacron.vm.spec import Disk, Hardware, Image, Nic, Vm
@@ -90,6 +88,7 @@ class Hypervisor:
         settings: VmSettings,
         data: DataDirectory,
         pools: Pools,
+        processes: Processes,
         on_change: Callable[[Guest], None],
         ports: PortOpener | None = None,
     ) -> None:
@@ -99,8 +98,9 @@ class Hypervisor:
         self._lets_vms_swap = settings.memory_overcommit > 1
         self._pools = pools
         self._on_change = on_change
-        self._qemu_locator = QemuLocator(settings.qemu)
-        self._launcher = Launcher(settings, data)
+        self.processes = processes
+        self._qemu_locator = QemuLocator(settings.qemu, processes)
+        self._launcher = Launcher(settings, data, processes)
         self._run_root = self._launcher.run_root
         self._bridges = Bridges(settings)
         self.ports = ports
@@ -473,7 +473,9 @@ class Hypervisor:
                 return used, min(used, await trio.to_thread.run_sync(compressed_size, found))
         except (VmError, OSError):
             # As after a restart of the launcher, which then is no longer QEMU's parent.
-            resident = await trio.to_thread.run_sync(ram.resident_bytes, guest.process.pid)
+            resident = await trio.to_thread.run_sync(
+                self.processes.resident_bytes, guest.process.pid
+            )
             return (min(resident, guest.memory_bytes),) * 2
 
     async def grant_access(self, *paths: str) -> None:
@@ -490,7 +492,7 @@ class Hypervisor:
     async def find_all(self) -> dict[str, Process]:
         """Return every QEMU on this host by VM id; of two for one VM, the one this node started."""
         found: dict[str, Process] = {}
-        for process in await processes.list_running():
+        for process in await self.processes.list_running():
             if process.vm_id not in found or await self.is_ours(process):
                 found[process.vm_id] = process
         return found
@@ -499,7 +501,7 @@ class Hypervisor:
         """Return the running QEMU that this node started for VM *id*, if any."""
         if not await trio.Path(self.directory(id)).is_dir():
             return None
-        for process in await processes.list_running():
+        for process in await self.processes.list_running():
             if process.vm_id == id and await self.is_ours(process):
                 return process
         return None
@@ -507,13 +509,14 @@ class Hypervisor:
     async def is_ours(self, process: Process) -> bool:
         """Return whether this node, and not another program on the host, started *process*."""
         with contextlib.suppress(OSError):
-            return os.readlink(f"/proc/{process.pid}/cwd").startswith(f"{self._run_root}/")
+            return self.processes.working_directory(process.pid).startswith(f"{self._run_root}/")
         # /proc hides the working directory of another user's process. Either fallback can fail: a
         # frozen QEMU accepts no connection, and a new launcher knows no earlier process.
         directory = self.directory(process.vm_id)
         if not await trio.Path(directory).is_dir():
             return False
-        if (pid := await listener_pid(directory / command_line.OPERATORS_MONITOR)) is not None:
+        monitor = directory / command_line.OPERATORS_MONITOR
+        if (pid := await self.processes.listener_pid(monitor)) is not None:
             return pid == process.pid
         try:
             children = await self._launcher.children()
@@ -524,7 +527,7 @@ class Hypervisor:
 
     async def has_other_files(self, vm: Vm, process: Process) -> bool:
         """Return whether *process* runs the VM from pools of another site on this host."""
-        arguments = await processes.command_line(process)
+        arguments = await trio.to_thread.run_sync(self.processes.command_line, process.pid)
         own = (f"{pool.vms / vm.id}/" for pool in self._pools.all())
         return f"/{directory_of(vm.id)}/" in arguments and not any(one in arguments for one in own)
 
@@ -548,6 +551,7 @@ class Hypervisor:
         guest = Guest(
             vm.id,
             vm.name,
+            self.processes,
             process,
             self.directory(vm.id),
             self._on_change,

@@ -16,7 +16,7 @@ import pytest
 from novacron.data_directory import DataDirectory
 from novacron.units import MIB
 from novacron.vm.backups.index import Index
-from novacron.vm.qemu.processes import start_time
+from novacron.vm.qemu.local_processes import start_time
 from novacron.vm.storage.backup_chains import ATTACH_SOCKET, RESTORE_SOCKET
 from tests.integration.joining_nodes import Machine
 from tests.integration.node_process import DEADLINE

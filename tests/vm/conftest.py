@@ -8,6 +8,7 @@ import pytest
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.launcher import Launcher
 from tests.vm.launching import nothing_left
 
@@ -20,4 +21,4 @@ def launcher_data(data_directory: DataDirectory) -> Iterator[DataDirectory]:
 
 @pytest.fixture
 def launcher(launcher_data: DataDirectory) -> Launcher:
-    return Launcher(VmSettings(), launcher_data)
+    return Launcher(VmSettings(), launcher_data, local_processes)

@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from novacron.data_directory import DataDirectory
-from novacron.vm.qemu.processes import start_time
+from novacron.vm.qemu.local_processes import start_time
 
 
 def _processes() -> Iterator[tuple[int, int, str]]:

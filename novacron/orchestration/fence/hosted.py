@@ -34,7 +34,6 @@ from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.kinds import holding_of
 from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.qemu.processes import is_frozen
 from novacron.vm.spec import Image, Vm, WriteFence
 from novacron.vm.storage import transfer
 from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
@@ -281,7 +280,7 @@ class HostedVms:
             if frozen == bool(guest.freeze_reason):
                 continue
             if frozen:
-                if id in self._fence.marked and (is_certain or is_frozen(guest.process.pid)):
+                if id in self._fence.marked and (is_certain or guest.is_frozen):
                     guest.set_frozen(FROZEN_REASON)
                     log.warning("VM frozen: %s", FROZEN_REASON, extra={"vm": guest.name})
             else:

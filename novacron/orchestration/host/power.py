@@ -34,7 +34,7 @@ from novacron.vm.live import disk_setup
 from novacron.vm.qemu.guest import HEARTBEAT_SECONDS, HEARTBEAT_TIMEOUT_SECONDS, Guest
 from novacron.vm.qemu.launch_attempts import check_not_ending
 from novacron.vm.qemu.machine_types import bootable_machine_type
-from novacron.vm.qemu.processes import Process, is_frozen
+from novacron.vm.qemu.processes import Process
 from novacron.vm.spec import Vm
 from novacron.vm.storage.backup_chains import imported_disks, restoring_disks
 from novacron.vm.storage.pool import PoolUnavailableError
@@ -517,7 +517,7 @@ class VmPower:
         await trio.lowlevel.checkpoint_if_cancelled()
         # A rollback would take a QEMU that is still exiting for a running VM, and not start it.
         with trio.CancelScope(shield=True):
-            if is_frozen(guest.process.pid):
+            if guest.is_frozen:
                 try:
                     self.fence.deadline(vm.id, vm.name)
                 except VmUnavailableError:

@@ -19,6 +19,7 @@ from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
 from novacron.tasks.stored_records import load_records
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu.processes import Processes
 from novacron.vm.storage.pool import GIVEN_UP_RECORD, LOCAL, Pool
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import owned_pools
@@ -35,7 +36,9 @@ class SavedPool(Stored):
     stamp: str = ""
 
 
-def build_host(context: NodeContext, missing_handlers: Callable[[], str]) -> Host:
+def build_host(
+    context: NodeContext, processes: Processes, missing_handlers: Callable[[], str]
+) -> Host:
     data, hooks, vm_settings = context.data, context.hooks, context.vm_settings
 
     def count_trash_entries(pool: str) -> int:
@@ -55,7 +58,7 @@ def build_host(context: NodeContext, missing_handlers: Callable[[], str]) -> Hos
     evidence = NodeEvidence(inventory, tasks, context.peers)
     pools = Pools(vm_settings, data, evidence, count_trash_entries, context.own.name, admit_write)
     hypervisor = Hypervisor(
-        vm_settings, data, pools, lambda guest: power.publish_state(guest), Ports(hooks)
+        vm_settings, data, pools, processes, lambda guest: power.publish_state(guest), Ports(hooks)
     )
     admission = VmAdmission(vm_settings, records, inventory, pools, hypervisor, hooks)
     power: VmPower = VmPower(context, inventory, tasks, pools, hypervisor, admission)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Collection, Sequence
-from pathlib import Path
 
 import trio
 
@@ -28,8 +27,6 @@ from novacron.vm.spec import Vm
 log = logging.getLogger("novacron.agent")
 
 POLL_INTERVAL_SECONDS = 0.25
-
-_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 class _HostBoot(Stored):
@@ -57,7 +54,7 @@ class Autostart:
 
     async def plan(self) -> Sequence[Vm]:
         """Return the VMs to start with the node. Call before tasks run."""
-        self._boot_id = (await trio.to_thread.run_sync(_BOOT_ID.read_text)).strip()
+        self._boot_id = await trio.to_thread.run_sync(self._hypervisor.processes.boot_id)
         boots, _ = await load_records(self._records, "host_boot", _HostBoot, "boot")
         rebooted = not boots or boots[0].id != self._boot_id
         self._pools.is_first_run_since_boot = rebooted and bool(boots)

@@ -25,7 +25,7 @@ from novacron.record import Record
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.qemu import processes
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
 from novacron.vm.storage.backup_chains import restoring_disks
@@ -58,7 +58,8 @@ async def shut_down_guests(
 
     *serve_disks* runs meanwhile for each VM in a live restore or an import, with its run directory.
     """
-    hypervisor = Hypervisor(vm_settings, data, Pools(vm_settings, data), lambda guest: None)
+    pools = Pools(vm_settings, data)
+    hypervisor = Hypervisor(vm_settings, data, pools, local_processes, lambda guest: None)
     vms = await _read_records(data)
     guests = {
         id: hypervisor.adopt(vms.get(id) or _placeholder_vm(id), process)
@@ -166,7 +167,7 @@ async def request_shutdown(guest: Guest, vm: Vm | None, timeout_seconds: float) 
         return f"its import from source {vm.importing.source} was halted"
     with stalls.move_on_after(timeout_seconds):
         while not guest.ended.is_set():
-            if processes.is_frozen(guest.process.pid):
+            if guest.is_frozen:
                 return "QEMU is frozen by fencing, because another node may have taken over the VM"
             with contextlib.suppress(VmError):
                 await guest.wait_connected(PRESS_INTERVAL_SECONDS)
@@ -206,7 +207,7 @@ async def _press_power_button(guest: Guest, *, may_resume: bool) -> str:
 
 async def power_off(guest: Guest) -> None:
     """Force QEMU to exit without ever thawing it: a fenced VM must not write again."""
-    if not processes.is_frozen(guest.process.pid):
+    if not guest.is_frozen:
         with stalls.move_on_after(EXIT_SECONDS):
             with contextlib.suppress(VmError):
                 await guest.wait_connected(EXIT_SECONDS)

@@ -201,7 +201,9 @@ class Copier:
         with stalls.move_on_after(START_TIMEOUT_SECONDS):
             while True:
                 with contextlib.suppress(OSError, VmUnresponsiveError):
-                    return await QmpMonitor.open(path, lambda *event: None)
+                    return await QmpMonitor.open(
+                        self._hypervisor.processes, path, lambda *event: None
+                    )
                 if not await trio.Path(self._directory).exists():
                     # The process runs on, but its socket has gone with the directory.
                     raise VmNotFoundError(

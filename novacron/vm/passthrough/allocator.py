@@ -7,10 +7,10 @@ crash or restart of the node can leak a device or forget its user.
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
-from pathlib import Path
 
 import trio
 
@@ -20,9 +20,8 @@ from novacron.record import Record
 from novacron.vm.errors import VmCapacityError, VmUnavailableError
 from novacron.vm.passthrough import permissions, sysfs
 from novacron.vm.passthrough.sysfs import HostDevice
-from novacron.vm.qemu import processes
 from novacron.vm.qemu.launcher import Launcher
-from novacron.vm.qemu.processes import Process
+from novacron.vm.qemu.processes import Process, Processes
 from novacron.vm.spec import Vm
 
 KEY = "vm.pci_devices"
@@ -45,8 +44,9 @@ class PciAllocator:
         """Return the configured devices by name, and bring :meth:`user_of` up to date."""
         if not self._addresses:
             return {}
+        processes = self._launcher.processes
         unknown = [one for one in await processes.list_running() if one not in self._holders]
-        found = await trio.to_thread.run_sync(_read_holders, unknown)
+        found = await trio.to_thread.run_sync(_read_holders, processes, unknown)
         self._holders = {
             process: holder
             for process, holder in (found | self._holders).items()
@@ -135,14 +135,13 @@ class PciAllocator:
             self._holders[process] = _Holder(vm.name, functions)
 
 
-def _read_holders(qemus: Sequence[Process]) -> dict[Process, _Holder]:
+def _read_holders(processes: Processes, qemus: Sequence[Process]) -> dict[Process, _Holder]:
     """Return those of *qemus* that pass devices through, also if libvirt started them. Blocks."""
     found = {}
     for process in qemus:
-        with contextlib.suppress(OSError):
-            line = Path(f"/proc/{process.pid}/cmdline").read_text(errors="replace")
-            pattern = r'\0-device\0(?:vfio-pci,host=|\{"driver":"vfio-pci","host":")([0-9a-f:.]+)'
-            if functions := frozenset(map(normalize, re.findall(pattern, line))):
-                name = re.search(r"\0-name\0guest=([^,\0]+)", line)
-                found[process] = _Holder(name[1] if name else f"process {process.pid}", functions)
+        line = os.fsencode(processes.command_line(process.pid)).decode(errors="replace")
+        pattern = r'\0-device\0(?:vfio-pci,host=|\{"driver":"vfio-pci","host":")([0-9a-f:.]+)'
+        if functions := frozenset(map(normalize, re.findall(pattern, line))):
+            name = re.search(r"\0-name\0guest=([^,\0]+)", line)
+            found[process] = _Holder(name[1] if name else f"process {process.pid}", functions)
     return found

@@ -13,7 +13,6 @@ import json
 import os
 import re
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from novacron.record import Record
@@ -52,23 +51,18 @@ def suits_native_aio(file_system: str, *, direct: bool) -> bool:
     return direct and file_system in NATIVE_FILE_SYSTEMS
 
 
-def may_be_asynchronous(pid: int) -> bool:
-    """Return whether a QEMU has a disk without ``aio=threads``, or that is unknown. Blocks."""
-    try:
-        arguments = Path(f"/proc/{pid}/cmdline").read_bytes()
-    except OSError:
-        return True
-    return not arguments or re.search(rb'"aio": ?"(?!threads)', arguments) is not None
+def may_be_asynchronous(command_line: str) -> bool:
+    """Return whether a QEMU has a disk without ``aio=threads``, or that is unknown."""
+    return not command_line or re.search(r'"aio": ?"(?!threads)', command_line) is not None
 
 
-def of_process(pid: int) -> DiskIo:
-    """Return the choices of a running QEMU, which an earlier release may have started. Blocks."""
+def of_command_line(command_line: str) -> DiskIo:
+    """Return the choices of a running QEMU, which an earlier release may have started."""
     try:
-        argv = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")
-        options = itertools.pairwise(argv)
+        options = itertools.pairwise(command_line.split("\0"))
         nodes = [json.loads(value) for name, value in options if name == "-blockdev"]
         files = [node["file"] for node in nodes]
         aio = {os.path.dirname(file["filename"]): file["aio"] for file in files if "aio" in file}
-    except (OSError, ValueError, LookupError, TypeError):
+    except (ValueError, LookupError, TypeError):
         return DiskIo()
     return DiskIo(aio, any("cache" in node and node["cache"].get("direct") for node in nodes))

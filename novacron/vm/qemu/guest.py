@@ -23,14 +23,14 @@ from novacron.vm.qemu.activity import wait_while_active
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import AGENT, MONITOR, identity_label
 from novacron.vm.qemu.disk_errors import PREFIX, UNKNOWN_DISK, DiskErrors
-from novacron.vm.qemu.disk_io import DiskIo, of_process
+from novacron.vm.qemu.disk_io import DiskIo, of_command_line
 from novacron.vm.qemu.forward import open_port
 from novacron.vm.qemu.freeze import FilesystemFreezer
 from novacron.vm.qemu.guest_agent import GuestAgent
 from novacron.vm.qemu.guest_clock import GuestClock
 from novacron.vm.qemu.memory_limit import MemoryLimit
 from novacron.vm.qemu.passed_files import PassedFiles
-from novacron.vm.qemu.processes import Process, wait_for_exit
+from novacron.vm.qemu.processes import Activity, Process, Processes
 from novacron.vm.qemu.qmp import QmpError, QmpMonitor
 from novacron.vm.qemu.signals import send_signal
 from novacron.vm.storage import block_nodes
@@ -82,6 +82,7 @@ class Guest:
         self,
         id: VmId,
         name: str,
+        processes: Processes,
         process: Process,
         directory: Path,
         on_change: Callable[[Guest], None],
@@ -93,6 +94,7 @@ class Guest:
     ) -> None:
         self.id = id
         self.name = name
+        self._processes = processes
         self.process = process
         self.directory = directory
         self.agent = GuestAgent(directory / AGENT, name)
@@ -168,7 +170,7 @@ class Guest:
             nursery.start_soon(self._reconnect_qmp_loop)
             nursery.start_soon(self._clock.run)
             nursery.start_soon(self.freezer.run)
-            await wait_for_exit(self.process.pid, self.process.started)
+            await self._processes.wait_for_exit(self.process.pid, self.process.started)
             nursery.cancel_scope.cancel()
         if self._monitor is not None:
             self._monitor.close()
@@ -181,7 +183,10 @@ class Guest:
             backoff_seconds = backoff_delay(tries, RECONNECT_SECONDS, 2.0)
             try:
                 monitor = await QmpMonitor.open(
-                    self.directory / MONITOR, self._handle_qmp_event, HEARTBEAT_TIMEOUT_SECONDS
+                    self._processes,
+                    self.directory / MONITOR,
+                    self._handle_qmp_event,
+                    HEARTBEAT_TIMEOUT_SECONDS,
                 )
             except OSError:
                 # The socket is missing, but the process is still alive.
@@ -302,7 +307,8 @@ class Guest:
 
     async def disk_io(self) -> DiskIo:
         """Return how this QEMU does its I/O, which new disks and overlays follow."""
-        return await trio.to_thread.run_sync(of_process, self.process.pid)
+        arguments = await trio.to_thread.run_sync(self._processes.command_line, self.process.pid)
+        return of_command_line(arguments)
 
     async def file_options(self, path: str) -> dict[str, Any]:
         return (await self.disk_io()).file_options(path) | await self.passed_files.options(path)
@@ -394,6 +400,19 @@ class Guest:
         ticks = os.sysconf("SC_CLK_TCK")
         return clock.boot() - self.process.started / ticks
 
+    @property
+    def is_alive(self) -> bool:
+        """Whether the process exists right now; :attr:`ended` is set a moment after its exit."""
+        return self._processes.is_running(self.process.pid, self.process.started)
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether a signal has stopped the process, even if :attr:`freeze_reason` is still empty."""
+        return self._processes.is_frozen(self.process.pid)
+
+    def _sample_threads(self) -> Activity:
+        return self._processes.sample_threads(self.process.pid)
+
     async def wait_connected(self, timeout_seconds: float) -> None:
         """Wait until the monitor responds or QEMU exits. Raises VmUnresponsiveError on timeout."""
         with stalls.move_on_after(timeout_seconds):
@@ -411,7 +430,9 @@ class Guest:
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_cancel_scope_on_event, self.ended, nursery.cancel_scope)
-            await wait_while_active(self._connected, self.process.pid, stall_seconds, max_seconds)
+            await wait_while_active(
+                self._connected, self._sample_threads, stall_seconds, max_seconds
+            )
             nursery.cancel_scope.cancel()
         if not (self._connected.is_set() or self.ended.is_set()):
             raise VmUnresponsiveError(
@@ -437,8 +458,8 @@ class Guest:
                 why=self.why or f"the VM is {self.state}",
                 remedy="stop the VM with `novacron vm stop --force`",
             )
-        pid = self.process.pid if wait_while_busy else None
-        return await self._monitor.execute(command, arguments, pid=pid, **options)
+        sample = self._sample_threads if wait_while_busy else None
+        return await self._monitor.execute(command, arguments, sample=sample, **options)
 
     async def has_agent(self) -> bool:
         """Return whether the guest has opened the agent's port. A missing agent costs no wait."""
@@ -553,7 +574,7 @@ class Guest:
                 await self.execute("quit", within=QUIT_GRACE_SECONDS, wait_while_busy=False)
             max_seconds = scaled_seconds(MAX_QUIT_SECONDS, self.memory_bytes)
             if await wait_while_active(
-                self.ended, self.process.pid, QUIT_GRACE_SECONDS, max_seconds
+                self.ended, self._sample_threads, QUIT_GRACE_SECONDS, max_seconds
             ):
                 return
         await self._signal_qemu_process(signal.SIGKILL)
@@ -571,7 +592,7 @@ class Guest:
         await self._signal_qemu_process(signal.SIGKILL)
 
     async def _signal_qemu_process(self, number: signal.Signals) -> None:
-        await send_signal(self.process, number, self._kill)
+        await send_signal(self._processes, self.process, number, self._kill)
 
 
 async def _cancel_scope_on_event(event: trio.Event, scope: trio.CancelScope) -> None:

@@ -80,7 +80,8 @@ class WatchdogDevice:
         if found.watchdog_seconds or not (found.pid and self.state.seconds):
             return found.watchdog_seconds
         # Such a QEMU has requests under way also while all its threads are stopped.
-        if await trio.to_thread.run_sync(disk_io.may_be_asynchronous, found.pid):
+        arguments = await trio.to_thread.run_sync(self._launcher.processes.command_line, found.pid)
+        if disk_io.may_be_asynchronous(arguments):
             return 0.0
         return (await self._launcher.cover(id)).watchdog_seconds
 

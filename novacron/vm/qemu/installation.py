@@ -13,6 +13,7 @@ from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu.cpu_models import read_model_names
+from novacron.vm.qemu.processes import Processes
 
 PROGRAM = "qemu-system-x86_64"
 PACKAGE = "qemu-system-x86"
@@ -42,7 +43,8 @@ class Qemu(Record):
 class QemuLocator:
     """Finds the QEMU binary and caches its details until it is replaced."""
 
-    def __init__(self, configured: str | None) -> None:
+    def __init__(self, configured: str | None, processes: Processes) -> None:
+        self._processes = processes
         self._configured = configured
         self._known: Qemu | None = None
         self._stamp: tuple[int, int] | None = None
@@ -53,9 +55,8 @@ class QemuLocator:
         """Return the names of QEMU's CPU models. Raises as :meth:`get`."""
         qemu = await self.get()
         if qemu not in self._cpu_models:
-            self._cpu_models = {
-                qemu: read_model_names(await _capture_qemu_output(qemu.path, "-cpu", "help"))
-            }
+            listed = await _capture_qemu_output(self._processes, qemu.path, "-cpu", "help")
+            self._cpu_models = {qemu: read_model_names(listed)}
         return self._cpu_models[qemu]
 
     async def get(self) -> Qemu:
@@ -79,13 +80,14 @@ class QemuLocator:
                 ) from exc
             stamp = (status.st_mtime_ns, status.st_ino)
             if self._known is None or stamp != self._stamp:
-                self._known, self._stamp = await _read_qemu_version_and_types(path), stamp
+                self._known = await _read_qemu_version_and_types(self._processes, path)
+                self._stamp = stamp
             return self._known
 
 
-async def _read_qemu_version_and_types(path: str) -> Qemu:
+async def _read_qemu_version_and_types(processes: Processes, path: str) -> Qemu:
     """Query a QEMU binary for its version and machine types; reject one that is too old."""
-    text = await _capture_qemu_output(path, "-version")
+    text = await _capture_qemu_output(processes, path, "-version")
     found = re.search(r"version (\d+)\.(\d+)[.\d]*", text)
     if found is None:
         raise _qemu_unusable_error(path, "cannot determine the QEMU version")
@@ -94,7 +96,7 @@ async def _read_qemu_version_and_types(path: str) -> Qemu:
         raise _qemu_unusable_error(
             path, f"{found[0]} is too old; {MIN_QEMU_VERSION[0]}.{MIN_QEMU_VERSION[1]} is required"
         )
-    listed = await _capture_qemu_output(path, "-machine", "help")
+    listed = await _capture_qemu_output(processes, path, "-machine", "help")
     newest = re.search(r"^pc\s.*alias of (pc-i440fx-\S+?)\)", listed, re.M)
     if newest is None:
         raise _qemu_unusable_error(path, "the machine type pc is not supported")
@@ -102,10 +104,10 @@ async def _read_qemu_version_and_types(path: str) -> Qemu:
     return Qemu(path, version, found[0].removeprefix("version "), newest[1], types)
 
 
-async def _capture_qemu_output(path: str, *arguments: str) -> str:
+async def _capture_qemu_output(processes: Processes, path: str, *arguments: str) -> str:
     try:
         with stalls.fail_after(TIMEOUT_SECONDS):
-            done = await trio.run_process(
+            done = await processes.run(
                 [path, *arguments], capture_stdout=True, capture_stderr=True, check=False
             )
     except trio.TooSlowError:

@@ -56,7 +56,7 @@ async def kill_stuck_launch(launcher: Launcher, id: str) -> bool:
     running VMs are renewed, so it would block every later start.
     """
     for child in await launcher.children():
-        if child.id == id and child.is_before_exec():
+        if child.id == id and launcher.is_before_exec(child):
             await kill_and_wait(launcher, id)
             return True
     return False

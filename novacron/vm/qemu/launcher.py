@@ -5,12 +5,10 @@ Each request has its own connection, so a start that waits for a slow disk delay
 
 from __future__ import annotations
 
-import array
 import contextlib
 import errno
 import os
 import signal
-import socket
 import uuid
 from collections.abc import Sequence
 from functools import partial
@@ -28,7 +26,6 @@ from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.system import descriptor_bundles
 from novacron.system.system_calls import memfd_create
-from novacron.system.unix_sockets import connect_socket
 from novacron.vm.errors import (
     VmConflictError,
     VmError,
@@ -39,7 +36,7 @@ from novacron.vm.errors import (
 )
 from novacron.vm.qemu.access import QemuGroup, choose_qemu_user
 from novacron.vm.qemu.guards import DeviceState, Guard, GuardState
-from novacron.vm.qemu.processes import Process, is_visible, wait_for_exit
+from novacron.vm.qemu.processes import Process, Processes
 
 PROGRAM = Path(__file__).parents[1] / "novacron-launcher"
 UNIT = "novacron-launcher.service"
@@ -61,7 +58,7 @@ KILL_TIMEOUT_SECONDS = 1.0
 LINGER_SECONDS = 10
 """How long a launcher started by the node stays up without clients or processes."""
 MAX_REQUEST_BYTES = 131072
-MAX_RESPONSE_BYTES = 262144
+MAX_OUTPUT_BYTES = 262144
 MAX_IDS_PER_REQUEST = 1000
 MAX_LOG_BYTES = 2 * 1024**2  # a larger log is rotated, replacing the previous one
 
@@ -103,20 +100,12 @@ class Child(Record):
     status: str  # "exit 1" or "signal 9"; empty while it runs
     limited: bool  # whether the requested limits are enforced
 
-    def is_before_exec(self) -> bool:
-        """Return whether the process is still a fork of the launcher, before exec."""
-        try:
-            name = Path(f"/proc/{self.pid}/comm").read_bytes().strip()
-        except OSError:
-            return False
-        # The kernel keeps 15 bytes of a name.
-        return not self.ended and name == PROGRAM.name.encode()[:15]
-
 
 class Launcher:
     """The launcher's client. Starts a launcher unless a service manager runs one."""
 
-    def __init__(self, settings: VmSettings, data: DataDirectory) -> None:
+    def __init__(self, settings: VmSettings, data: DataDirectory, processes: Processes) -> None:
+        self.processes = processes
         self._settings = settings
         self._data = data
         self._self_managed = settings.launcher is None
@@ -161,7 +150,7 @@ class Launcher:
 
     async def check_visible(self) -> None:
         """Raise VmUnavailableError if /proc hides the launcher's processes: VMs would seem stopped."""
-        if not is_visible(pid := await self.pid()):
+        if not self.processes.is_visible(pid := await self.pid()):
             raise VmUnavailableError(
                 "the node cannot see the processes of its VMs",
                 why=f"/proc hides the launcher, process {pid}, from the node's user",
@@ -212,7 +201,7 @@ class Launcher:
                 Launch(id, argv, "/", descriptors=descriptors), capture
             )
             try:
-                await wait_for_exit(child.pid, child.started)
+                await self.processes.wait_for_exit(child.pid, child.started)
             except trio.Cancelled:
                 with (
                     stalls.move_on_after(KILL_TIMEOUT_SECONDS, shield=True),
@@ -220,7 +209,7 @@ class Launcher:
                 ):
                     await self.kill(id, signal.SIGKILL)
                 raise
-            return os.pread(capture, MAX_RESPONSE_BYTES, 0).decode(errors="replace")
+            return os.pread(capture, MAX_OUTPUT_BYTES, 0).decode(errors="replace")
         finally:
             os.close(capture)
 
@@ -285,6 +274,10 @@ class Launcher:
                 return found
             found += _parse_child_processes(response)
             last = response[-7]
+
+    def is_before_exec(self, child: Child) -> bool:
+        """Return whether *child* is still a fork of the launcher, before exec."""
+        return not child.ended and self.processes.program_name(child.pid) == PROGRAM.name[:15]
 
     async def forget(self, id: str) -> None:
         """Drop an exited process's record. Raises VmNotFoundError; VmConflictError if alive."""
@@ -407,7 +400,9 @@ class Launcher:
             with stalls.fail_after(REQUEST_TIMEOUT_SECONDS):
                 while True:
                     try:
-                        response, received = await self._send_request_once(packet, descriptors)
+                        raw, received = await self.processes.ask_launcher(
+                            self.socket, packet, descriptors
+                        )
                         break
                     except (FileNotFoundError, ConnectionRefusedError, ConnectionResetError) as exc:
                         # A reset means that the request was never read, so retrying is safe.
@@ -426,33 +421,10 @@ class Launcher:
                 else "",
                 key="" if self._self_managed else "vm.launcher",
             ) from exc
+        response = raw.decode("utf-8", "surrogateescape").split("\0")
         if response[0] != "ok":
             _raise_launcher_error(request, fields, response)
         return response[1:], received
-
-    async def _send_request_once(
-        self, packet: bytes, descriptors: Sequence[int]
-    ) -> tuple[list[str], list[int]]:
-        connection = await connect_socket(self.socket, socket.SOCK_SEQPACKET)
-        with connection:
-            rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))]
-            read = True
-            try:
-                await connection.sendmsg([packet], rights if descriptors else [])
-                response, control = await _receive(connection)
-            except (BrokenPipeError, ConnectionResetError):
-                # Closed before the request was read. An earlier response, such as a denial, is
-                # still queued.
-                read = False
-                response, control = await _receive(connection)
-        if not response:
-            if read:
-                raise BrokenPipeError(errno.EPIPE, "the launcher exited during the request")
-            raise ConnectionResetError(errno.ECONNRESET, "the launcher exited before the request")
-        received = array.array("i")
-        for _, _, data in control:
-            received.frombytes(data)
-        return response.decode("utf-8", "surrogateescape").split("\0"), list(received)
 
     async def _start_or_wait(self, cause: OSError) -> None:
         """Start a launcher, or wait for the one that a service manager restarts."""
@@ -486,7 +458,7 @@ class Launcher:
         """Run the launcher binary and return its output. A detached launcher writes to *log*."""
         output: dict[str, Any] = {"capture_stdout": True} if log is None else {"stdout": log}
         try:
-            done = await trio.run_process(
+            done = await self.processes.run(
                 [str(PROGRAM), *arguments],
                 cwd=self.socket.parent,
                 # The node's environment may hold secrets, and QEMU would inherit it.
@@ -509,14 +481,6 @@ class Launcher:
                 or f"exit status {done.returncode}",
             )
         return (done.stdout or b"").decode()
-
-
-async def _receive(connection: trio.socket.SocketType) -> tuple[bytes, list[Any]]:
-    """Receive a response and its ancillary data; empty at EOF."""
-    response, control, _, _ = await connection.recvmsg(
-        MAX_RESPONSE_BYTES, socket.CMSG_SPACE(4), socket.MSG_CMSG_CLOEXEC
-    )
-    return response, control
 
 
 def _parse_child_processes(fields: Sequence[str]) -> list[Child]:

@@ -1,14 +1,19 @@
-"""Finds this host's QEMU processes, identified by pid and start time; pid files can be stale."""
+"""The node's one way to the launcher and to QEMU's processes.
+
+:mod:`novacron.vm.qemu.local_processes` is that of a real host. A process is identified by its pid
+and start time, because pid files can be stale.
+"""
 
 from __future__ import annotations
 
-import os
-from pathlib import Path
-
-import trio
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Protocol
 
 from novacron.record import Record
-from novacron.system.system_calls import pidfd_open
+
+if TYPE_CHECKING:
+    from pathlib import Path
+    from subprocess import CompletedProcess
 
 
 class Process(Record):
@@ -19,95 +24,91 @@ class Process(Record):
     started: int  # clock ticks since boot
 
 
-async def list_running() -> list[Process]:
-    """Return every running QEMU with a UUID on its command line, whoever started it."""
-    return await trio.to_thread.run_sync(_scan_proc)
+class Activity(Record):
+    """A sample of QEMU's threads, excluding vCPUs."""
+
+    counter: int  # changes whenever one of them runs
+    waiting: bool
+    """Whether one of them waits for a disk or a CPU, rather than sleeping or being stopped."""
 
 
-async def command_line(process: Process) -> str:
-    """Return the arguments of a process, separated by NUL; empty if they cannot be read."""
-    try:
-        return os.fsdecode(await trio.Path(f"/proc/{process.pid}/cmdline").read_bytes())
-    except OSError:
-        return ""
+class MonitorSocket(Protocol):
+    async def sendmsg(
+        self, buffers: Iterable[bytes], ancillary: Iterable[tuple[int, int, Any]], /
+    ) -> int: ...
+
+    def close(self) -> None: ...
 
 
-def start_time(pid: int) -> int | None:
-    """Return a process's start time in clock ticks since boot; None if exited or a zombie."""
-    try:
-        text = Path(f"/proc/{pid}/stat").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
-        return None
-    # The name, in parentheses, may hold anything.
-    fields = text[text.rindex(b")") + 2 :].split()
-    return None if fields[0] in (b"Z", b"X") else int(fields[19])
+class MonitorStream(Protocol):
+    """The part of :class:`trio.SocketStream` that a QMP connection needs."""
+
+    @property
+    def socket(self) -> MonitorSocket: ...
+
+    async def send_all(self, data: bytes, /) -> None: ...
+
+    async def receive_some(self, max_bytes: int, /) -> bytes | bytearray: ...
 
 
-def is_visible(pid: int) -> bool:
-    """Return whether /proc shows process *pid*; with hidepid= it hides other users' processes."""
-    try:
-        return start_time(pid) is not None
-    except PermissionError:
-        return False
+class Processes(Protocol):
+    """The processes of one host."""
 
+    async def ask_launcher(
+        self, path: Path, packet: bytes, descriptors: Sequence[int]
+    ) -> tuple[bytes, list[int]]:
+        """Send one request to the launcher at *path*; return its response and descriptors.
 
-def is_frozen(pid: int) -> bool:
-    """Return whether a signal has stopped process *pid*, as the launcher's watchdog does."""
-    try:
-        text = Path(f"/proc/{pid}/stat").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
-        return False
-    return text.rpartition(b")")[2].split()[0] == b"T"
+        Raises OSError; a ConnectionResetError means that the request was never read.
+        """
 
+    async def run(self, argv: Sequence[str], **options: Any) -> CompletedProcess[bytes]:
+        """Run QEMU or the launcher as the node's own child, like :func:`trio.run_process`."""
 
-def is_realtime(pid: int) -> bool:
-    """Return whether process *pid* has a real-time priority."""
-    try:
-        text = Path(f"/proc/{pid}/stat").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
-        return False
-    return int(text.rpartition(b")")[2].split()[38]) in (os.SCHED_FIFO, os.SCHED_RR)
+    async def connect(self, path: Path) -> MonitorStream:
+        """Connect to the monitor socket *path*. Raises OSError."""
 
+    async def listener_pid(self, path: Path) -> int | None:
+        """Return the pid that listens on the socket *path*; None if nothing accepts."""
 
-def is_running(pid: int, started: int) -> bool:
-    """Return whether the process with this pid and start time is still running."""
-    return start_time(pid) == started
+    async def list_running(self) -> list[Process]:
+        """Return every running QEMU with a UUID on its command line, whoever started it."""
 
+    async def wait_for_exit(self, pid: int, started: int) -> None:
+        """Wait for a process to exit, even if it is not the node's child."""
 
-async def wait_for_exit(pid: int, started: int) -> None:
-    """Wait for a process to exit, even if it is not our child."""
-    try:
-        descriptor = pidfd_open(pid)
-    except ProcessLookupError:
-        await trio.lowlevel.checkpoint()
-        return
-    try:
-        # Checked after opening the pidfd, so that pid reuse cannot mislead.
-        if is_running(pid, started):
-            await trio.lowlevel.wait_readable(descriptor)
-        else:
-            await trio.lowlevel.checkpoint()
-    finally:
-        os.close(descriptor)
+    def send_signal(self, process: Process, number: int) -> None:
+        """Signal a process without the launcher, if it still runs and the node's user may."""
 
+    def is_running(self, pid: int, started: int) -> bool:
+        """Return whether the process with this pid and start time is still running."""
 
-def _scan_proc() -> list[Process]:
-    """Scan /proc for QEMU processes. Blocks: a host may have thousands of processes."""
-    found = []
-    for entry in os.listdir("/proc"):
-        if not entry.isdecimal():
-            continue
-        try:
-            with open(f"/proc/{entry}/cmdline", "rb", buffering=0) as file:
-                arguments = file.readall().split(b"\0")
-        except (FileNotFoundError, ProcessLookupError, PermissionError):
-            continue
-        program = os.path.basename(arguments[0])
-        # RHEL and old Debian name it qemu-kvm or kvm.
-        if not (program.startswith(b"qemu") or program == b"kvm") or b"-uuid" not in arguments:
-            continue
-        vm = arguments[arguments.index(b"-uuid") + 1].decode(errors="replace")
-        started = start_time(int(entry))
-        if started is not None:
-            found.append(Process(vm, int(entry), started))
-    return found
+    def is_visible(self, pid: int) -> bool:
+        """Return whether /proc shows a process; with hidepid= it hides those of other users."""
+
+    def is_frozen(self, pid: int) -> bool:
+        """Return whether a signal has stopped a process, as the launcher's watchdog does."""
+
+    def is_realtime(self, pid: int) -> bool:
+        """Return whether a process has a real-time priority."""
+
+    def program_name(self, pid: int) -> str:
+        """Return the first 15 bytes of the name of a process's program; empty if it has exited."""
+
+    def command_line(self, pid: int) -> str:
+        """Return a process's arguments, separated by NUL; empty if they cannot be read. Blocks."""
+
+    def working_directory(self, pid: int) -> str:
+        """Return a process's working directory. Raises OSError, as for another user's process."""
+
+    def sample_threads(self, pid: int) -> Activity:
+        """Sample the activity of a QEMU's threads. Blocks: there may be hundreds."""
+
+    def resident_bytes(self, pid: int) -> int:
+        """Return a process's anonymous, shared and swapped memory; 0 if it has exited. Blocks."""
+
+    def usage(self, pids: Iterable[int]) -> dict[int, tuple[float, int]]:
+        """Return the CPU seconds and resident bytes of those processes that still exist. Blocks."""
+
+    def boot_id(self) -> str:
+        """Return what identifies this boot of the host, which no process outlives. Blocks."""

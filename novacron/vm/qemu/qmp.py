@@ -14,9 +14,9 @@ import trio
 from novacron.component import JsonObject
 from novacron.pacing import clock, stalls
 from novacron.pacing.timeouts import hang_timeout
-from novacron.system.unix_sockets import connect
 from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.qemu.activity import wait_while_active
+from novacron.vm.qemu.processes import Activity, MonitorStream, Processes
 
 TIMEOUT_SECONDS = hang_timeout(5.0)
 """Per command. A healthy QEMU responds in milliseconds, or tenths of a second on a busy host."""
@@ -50,7 +50,7 @@ class QmpError(VmError):
 class QmpMonitor:
     """A QMP connection to one QEMU. Its owner must run :meth:`listen` in a task."""
 
-    def __init__(self, stream: trio.SocketStream, on_event: EventHandler) -> None:
+    def __init__(self, stream: MonitorStream, on_event: EventHandler) -> None:
         self._stream = stream
         self._on_event = on_event
         self._waiting: dict[int, _Reply] = {}
@@ -61,6 +61,7 @@ class QmpMonitor:
     @classmethod
     async def open(
         cls,
+        processes: Processes,
         path: Path,
         on_event: EventHandler,
         timeout_seconds: float = TIMEOUT_SECONDS,
@@ -71,7 +72,7 @@ class QmpMonitor:
           OSError: nothing is listening.
           VmUnresponsiveError: no greeting, as when QEMU is frozen or has another client.
         """
-        stream = await connect(path)
+        stream = await processes.connect(path)
         monitor = cls(stream, on_event)
         try:
             with stalls.fail_after(timeout_seconds):
@@ -103,13 +104,13 @@ class QmpMonitor:
         *,
         within: float = TIMEOUT_SECONDS,
         descriptor: int | None = None,
-        pid: int | None = None,
+        sample: Callable[[], Activity] | None = None,
         followed_by: Mapping[str, Any] | None = None,
     ) -> Any:
         """Send a QMP command, passing *descriptor* with it, and return its result.
 
-        With QEMU's *pid*, the timeout *within* runs only while that process makes no progress. The
-        QMP message *followed_by* is sent in the same write, and its result is ignored.
+        With a way to *sample* QEMU's threads, the timeout *within* runs only while they make no
+        progress. The QMP message *followed_by* is sent in the same write, and its result is ignored.
 
         Raises:
           QmpError: QEMU rejected the command.
@@ -128,12 +129,12 @@ class QmpMonitor:
             with stalls.fail_after(within):
                 async with self._send_lock:
                     await self._send_with_descriptor(lines, descriptor)
-                if pid is None:
+                if sample is None:
                     await reply.came.wait()
-            if pid is not None and not await wait_while_active(reply.came, pid, within):
+            if sample is not None and not await wait_while_active(reply.came, sample, within):
                 raise trio.TooSlowError
         except trio.TooSlowError:
-            waited_seconds = within if pid is None else round(trio.current_time() - began)
+            waited_seconds = within if sample is None else round(trio.current_time() - began)
             raise VmUnresponsiveError(
                 f"QEMU did not respond to {command}", why=f"timed out after {waited_seconds:g} s"
             ) from None
@@ -208,7 +209,7 @@ class _Reply:
         self.message: JsonObject | None = None
 
 
-async def _read_line(stream: trio.SocketStream, rest: bytes = b"") -> tuple[bytes, bytes]:
+async def _read_line(stream: MonitorStream, rest: bytes = b"") -> tuple[bytes, bytes]:
     """Return the next line and the rest. Raises BrokenResourceError at EOF, ValueError if too long."""
     pieces = [rest]
     length = len(rest)

@@ -21,7 +21,7 @@ from novacron.vm.errors import VmError, VmNotFoundError
 from novacron.vm.qemu import ram_blocks
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.launcher import Launcher
-from novacron.vm.qemu.processes import Process, is_running
+from novacron.vm.qemu.processes import Process
 
 OVERCOMMIT_MODE = Path("/proc/sys/vm/overcommit_memory")
 PAGE_MAP_ENTRY_BYTES = 8
@@ -58,7 +58,8 @@ async def why_unreachable(launcher: Launcher, process: Process) -> str:
             return ""
     except VmError as exc:
         # A QEMU that has exited has a reason of its own, which its start reports.
-        return (exc.why or exc.what) if is_running(process.pid, process.started) else ""
+        is_running = launcher.processes.is_running(process.pid, process.started)
+        return (exc.why or exc.what) if is_running else ""
 
 
 @contextlib.asynccontextmanager
@@ -96,7 +97,7 @@ async def _locate_private_ram(
             )
         used_bytes += size
     # In another pid namespace the number means a different process.
-    pid = guest.process.pid if is_running(guest.process.pid, guest.process.started) else 0
+    pid = guest.process.pid if guest.is_alive else 0
     table = tuple(blocks) if len(blocks) > 1 else ()
     end = ram_blocks.end_bytes(blocks)
     return GuestRam(memory, end, blocks[0].address, pid, page_map, table), used_bytes
@@ -124,16 +125,6 @@ def allocated_bytes(smaps: str, address: int, size_bytes: int) -> int | None:
         if int(start, 16) == address and 0 <= int(end, 16) - address - size_bytes < _page_bytes():
             return sum(map(int, re.findall(r"^(?:Rss|Swap): +(\d+)", figures, re.MULTILINE))) * KIB
     return None
-
-
-def resident_bytes(pid: int) -> int:
-    """Return a process's memory, which every user may ask for; 0 if it has exited. Blocks."""
-    try:
-        status = Path(f"/proc/{pid}/status").read_text(errors="replace")
-    except OSError:
-        return 0
-    figures = re.findall(r"^(?:RssAnon|RssShmem|VmSwap):\s+(\d+)", status, re.MULTILINE)
-    return sum(map(int, figures)) * KIB
 
 
 def read_samples(ram: GuestRam, sample_bytes: int, step_bytes: int) -> Iterator[bytes]:

@@ -13,6 +13,7 @@ import trio
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.host_watchdog import HostWatchdog, WatchdogDevice
 from novacron.vm.qemu.launcher import Launcher
 from tests.vm.launching import nothing_left
@@ -26,7 +27,7 @@ SYSFS = Path("/sys/class/watchdog/watchdog0")
 @pytest.fixture
 def launcher(data_directory: DataDirectory) -> Iterator[Launcher]:
     with nothing_left(data_directory):
-        yield Launcher(VmSettings(), data_directory)
+        yield Launcher(VmSettings(), data_directory, local_processes)
 
 
 def load_softdog(*options: str) -> None:

@@ -16,7 +16,7 @@ import trio
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.vm.qemu import processes
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.guards import Guard
 from novacron.vm.qemu.host_watchdog import WatchdogDevice
 from novacron.vm.qemu.launcher import Child, Launch, Launcher
@@ -80,7 +80,7 @@ class Writer:
 def writer(clients: Clients, request: pytest.FixtureRequest) -> Iterator[Writer]:
     clients.server.allow_delegations(allowed=False)
     with tempfile.TemporaryDirectory() as root, nothing_left(data := DataDirectory(Path(root))):
-        launcher = Launcher(VmSettings(user=NODE_USER.pw_name), data)
+        launcher = Launcher(VmSettings(user=NODE_USER.pw_name), data, local_processes)
         writer = Writer(clients, launcher, os.path.basename(root))
         yield writer
         clients.namespace_of_a.configure("link set eth0 up")
@@ -115,11 +115,11 @@ async def test_a_write_arrives_after_the_lease_only_without_a_guard(clients, wri
     await until(lambda: not writer.is_locked(), every=0.5)
     if killer == "launcher":
         assert await launcher.is_ending(writer.id)
-    assert all(map(processes.start_time, holders))
+    assert all(map(local_processes.start_time, holders))
 
     clients.namespace_of_a.configure("link set eth0 up")
     await wait_ended(child)
-    await until(lambda: not any(map(processes.start_time, holders)), every=0.1)
+    await until(lambda: not any(map(local_processes.start_time, holders)), every=0.1)
     with as_node():
         clients.a.path_of(writer.file).read_bytes()  # This waits for every direct write.
     assert writer.first_byte() == (2 if killer == "unguarded" else 1)

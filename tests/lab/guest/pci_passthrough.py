@@ -16,6 +16,7 @@ from novacron.orchestration.checks.doctor.launcher import probe
 from novacron.orchestration.checks.doctor.pci import check_devices
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.vm.errors import VmCapacityError, VmConflictError
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.launcher import Launcher
 from tests.orchestration.conftest import hosts as hosts
 from tests.orchestration.qemu_host import bring, create, ended, take
@@ -54,7 +55,7 @@ async def test_a_guest_drives_a_device_that_no_other_gets_and_migrates_offline(h
     # Otherwise QEMU would run as root.
     for parent in hosts[0].root.parents:
         parent.chmod(parent.stat().st_mode | 0o011)
-    launcher = Launcher(VmSettings(), DataDirectory(hosts[0].root))
+    launcher = Launcher(VmSettings(), DataDirectory(hosts[0].root), local_processes)
     async with hosts[0].running() as a:
 
         async def diagnosis(name):

@@ -12,8 +12,9 @@ import pytest
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.launcher import PROGRAM, Child, Launch, Launcher
-from novacron.vm.qemu.processes import wait_for_exit
+from novacron.vm.qemu.local_processes import wait_for_exit
 from tests.vm.launching import nothing_left
 from tests.waiting import wait_until
 
@@ -43,7 +44,9 @@ def launcher(delegated: Path, data_directory: DataDirectory) -> Iterator[Launche
     with nothing_left(data_directory):
         script = f"echo $$ >{delegated}/cgroup.procs; exec {PROGRAM} serve launcher.sock"
         with subprocess.Popen(["/bin/sh", "-c", script], cwd=place) as process:
-            yield Launcher(VmSettings(launcher=str(place / "launcher.sock")), data_directory)
+            yield Launcher(
+                VmSettings(launcher=str(place / "launcher.sock")), data_directory, local_processes
+            )
             process.terminate()
 
 

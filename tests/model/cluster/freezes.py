@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 
-from novacron.vm.qemu.processes import is_frozen
+from novacron.vm.qemu.local_processes import is_frozen
 
 POLL_SECONDS = 0.02
 

@@ -15,6 +15,7 @@ from novacron.placement.hosts import MEMORY
 from novacron.units import GIB, MIB, TIB
 from novacron.vm.errors import VmCapacityError, VmConflictError
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu import local_processes
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.pools import Pools
 from tests.orchestration.qemu_host import create
@@ -26,7 +27,7 @@ async def test_a_cordon_outlives_the_node_and_ends_when_it_is_told_to(data_direc
         await records.open()
         settings = VmSettings()
         pools = Pools(settings, data_directory)
-        hypervisor = Hypervisor(settings, data_directory, pools, print)
+        hypervisor = Hypervisor(settings, data_directory, pools, local_processes, print)
         admission = VmAdmission(
             settings,
             records,

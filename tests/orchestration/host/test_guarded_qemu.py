@@ -7,7 +7,7 @@ import trio
 
 from novacron.data_directory import DataDirectory
 from novacron.pacing import clock
-from novacron.vm.qemu import disk_io, processes
+from novacron.vm.qemu import disk_io, local_processes
 from novacron.vm.qemu.guards import Guard
 from novacron.vm.storage.directory.takeover_notices import notice_path
 from tests.orchestration.qemu_host import create
@@ -30,7 +30,7 @@ async def test_a_qemu_that_starts_with_a_guard_ends_on_a_notice_once_it_is_froze
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(guest.supervise)
                 await guest.wait_started(DEADLINE)
-                assert processes.is_running(guest.process.pid, guest.process.started)
+                assert local_processes.is_running(guest.process.pid, guest.process.started)
                 assert await hypervisor.watchdog_seconds(vm.id) == 0
                 await hypervisor.set_watchdog([vm.id], clock.boot())
         assert await hypervisor.exit_status(vm.id) == "signal 9"

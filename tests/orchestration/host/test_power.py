@@ -31,7 +31,8 @@ from novacron.vm.errors import (
 from novacron.vm.qemu.guest import HEARTBEAT_TIMEOUT_SECONDS
 from novacron.vm.qemu.launch_attempts import kill_stuck_launch
 from novacron.vm.qemu.launcher import Launch
-from novacron.vm.qemu.processes import Process, is_frozen
+from novacron.vm.qemu.local_processes import is_frozen
+from novacron.vm.qemu.processes import Process
 from novacron.vm.qemu.qmp import QmpMonitor
 from tests.orchestration.qemu_host import MIB, create, ended, failure, state, until
 from tests.vm.qemu.guarded import Guarded
@@ -58,7 +59,7 @@ async def test_a_launch_that_the_watchdog_froze_does_not_block_the_next_start(ho
                 with trio.move_on_after(0.3), contextlib.suppress(VmConflictError):
                     await launcher.start_with_output(launch, output.fileno())
                 children = [one for one in await launcher.children() if one.id == vm.id]
-                if any(is_frozen(one.pid) and one.is_before_exec() for one in children):
+                if any(is_frozen(one.pid) and launcher.is_before_exec(one) for one in children):
                     break
                 # It was quicker than the watchdog.
                 with contextlib.suppress(VmNotFoundError):

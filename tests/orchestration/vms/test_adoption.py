@@ -8,7 +8,7 @@ import trio
 
 from novacron.orchestration.frame.requests import DeleteVm, StopVm
 from novacron.vm.errors import VmConflictError, VmUnavailableError
-from novacron.vm.qemu import processes
+from novacron.vm.qemu import local_processes
 from novacron.vm.spec import Move
 from tests.orchestration.qemu_host import create, ended, state, until
 
@@ -42,7 +42,7 @@ async def test_failover_and_migrating_vms_are_adopted(host, lost):
         launcher = int((await parts.hypervisor._launcher._request("hello"))[0][1])
     if lost == "launcher":
         os.kill(launcher, signal.SIGKILL)
-        await until(lambda: processes.start_time(launcher) is None)
+        await until(lambda: local_processes.start_time(launcher) is None)
     else:
         for path in host.root.glob("vm/run/*/*"):
             if path.is_socket():
@@ -51,7 +51,7 @@ async def test_failover_and_migrating_vms_are_adopted(host, lost):
         assert {guest.id: guest.process for guest in parts.power.all_guests()} == before
         for name in changes:
             await ended(parts, await parts.commands.stop(StopVm(vm=name, force=True), "test"))
-    assert not any(processes.is_running(one.pid, one.started) for one in before.values())
+    assert not any(local_processes.is_running(one.pid, one.started) for one in before.values())
 
 
 @pytest.mark.usefixtures("other_user")
@@ -79,7 +79,7 @@ async def test_a_qemu_that_nobody_attends_keeps_its_sockets_and_ends_with_its_vm
             await parts.power.start(machine)
         assert (stray.directory / "qmp").is_socket()
         await ended(parts, await parts.vms.delete(DeleteVm(vm="web", force=True), "test"))
-        assert not processes.is_running(stray.process.pid, stray.process.started)
+        assert not local_processes.is_running(stray.process.pid, stray.process.started)
 
 
 async def test_of_two_starts_at_once_one_wins_and_can_be_reached(host):
@@ -105,6 +105,6 @@ async def test_no_vm_starts_where_proc_would_hide_it(host, monkeypatch):
 
     async with host.running() as parts:
         machine = await create(parts, "web", start=False)
-        monkeypatch.setattr(processes, "start_time", hidden)
+        monkeypatch.setattr(local_processes, "start_time", hidden)
         with pytest.raises(VmUnavailableError, match="hidepid"):
             await parts.power.start(machine)

@@ -18,7 +18,7 @@ from novacron.orchestration.vms.host_shutdown import EXIT_SECONDS, dependents, s
 from novacron.security.keys.keyring import Keyring
 from novacron.tasks.kinds import traits_of
 from novacron.tasks.record import TaskArguments
-from novacron.vm.qemu import processes
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
 from tests.orchestration.qemu_host import boot, create, state, until
@@ -125,13 +125,13 @@ async def test_what_may_run_on_another_node_never_runs_here_again(host, monkeypa
         await parts.inventory.save(leaving.model_copy(update={"move": move}))
         await parts.inventory.drop(unknown.id)
     os.kill(guests[fenced.id].process.pid, signal.SIGSTOP)
-    await until(lambda: processes.is_frozen(guests[fenced.id].process.pid))
+    await until(lambda: local_processes.is_frozen(guests[fenced.id].process.pid))
     calls = []
     record_calls(monkeypatch, "execute", calls)
     record_calls(monkeypatch, "_signal_qemu_process", calls)
     assert [result for _, result in await shut_down(host, 100)] == ["powered_off"] * 3
     assert not {call[1] for call in calls} & {"cont", signal.SIGCONT}
-    assert not any(processes.is_running(*guest.process[1:]) for guest in guests.values())
+    assert not any(local_processes.is_running(*guest.process[1:]) for guest in guests.values())
 
 
 async def test_a_vm_whose_task_the_shutdown_interrupted_returns_too(host):

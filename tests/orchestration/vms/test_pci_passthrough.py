@@ -16,6 +16,7 @@ from novacron.vm.devices.passthrough import PciPassthrough
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError
 from novacron.vm.passthrough import sysfs
 from novacron.vm.passthrough.allocator import PciAllocator
+from novacron.vm.qemu import local_processes
 from novacron.vm.spec import Vm
 from tests.orchestration.qemu_host import MIB, create, ended, take
 from tests.vm_names import vm_named
@@ -56,6 +57,8 @@ def made_up_devices(tmp_path_factory, monkeypatch):
 
 
 class LimitedLauncher:
+    processes = local_processes
+
     async def hello(self):
         return 1, 999
 

@@ -19,7 +19,7 @@ from novacron.orchestration.storage.requests import (
 from novacron.vm.devices import state_files, tpm
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.qemu import installation
-from novacron.vm.qemu.processes import wait_for_exit
+from novacron.vm.qemu.local_processes import wait_for_exit
 from novacron.vm.spec import Vm
 from tests.orchestration.disk_contents import assert_clean, move
 from tests.orchestration.qemu_host import (

@@ -12,7 +12,7 @@ from pathlib import Path
 import trio
 
 from novacron.pacing import clock
-from novacron.vm.qemu import processes
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.guards import Guard
 from novacron.vm.qemu.launcher import Child, Launch, Launcher
 from novacron.vm.storage.directory.takeover_notices import notice_path
@@ -70,7 +70,7 @@ class Guarded:
 
     async def freeze(self, *children: Child) -> None:
         await self.launcher.set_watchdog([child.id for child in children], clock.boot() - 1)
-        await until(lambda: all(processes.is_frozen(child.pid) for child in children))
+        await until(lambda: all(local_processes.is_frozen(child.pid) for child in children))
 
     def notify(self, id: str, generation: int = GENERATION + 1) -> None:
         path = notice_path(self.pool, id, generation)
@@ -86,7 +86,7 @@ def thread_states(child: Child) -> list[str]:
 
 async def wait_ended(child: Child) -> None:
     with trio.fail_after(DEADLINE):
-        await processes.wait_for_exit(child.pid, child.started)
+        await local_processes.wait_for_exit(child.pid, child.started)
 
 
 async def until_true(condition: Callable[[], Awaitable[object]]) -> None:

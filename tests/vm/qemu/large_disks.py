@@ -10,6 +10,7 @@ import trio
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import overlays
 from novacron.vm.live.overlays import OverlaySwitch
+from novacron.vm.qemu import local_processes
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -46,7 +47,9 @@ def write_qcow2(path, size_bytes, backing, first_sector, cluster):
 class LargeVm:
     def __init__(self, settings, data, sizes, boot_sector=b""):
         self.pools = Pools(settings, data)
-        self.hypervisor = Hypervisor(settings, data, self.pools, lambda guest: None)
+        self.hypervisor = Hypervisor(
+            settings, data, self.pools, local_processes, lambda guest: None
+        )
         self.vm = Vm(name="db", memory_bytes=64 * MIB, machine_type="pc", cpu_model="qemu64")
         self._sizes, self._boot_sector, self._depth = sizes, boot_sector, 0
 

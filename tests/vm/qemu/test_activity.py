@@ -4,11 +4,13 @@ import contextlib
 import signal
 import subprocess
 import sys
+from functools import partial
 
 import pytest
 import trio
 
-from novacron.vm.qemu.activity import SAMPLE_INTERVAL_SECONDS, sample_threads, wait_while_active
+from novacron.vm.qemu.activity import SAMPLE_INTERVAL_SECONDS, wait_while_active
+from novacron.vm.qemu.local_processes import sample_threads
 from tests.clocks import resume
 from tests.vm.lockstep import advance_after_work, hide_ticks
 
@@ -47,9 +49,13 @@ async def test_a_working_thread_extends_the_wait(mock_clock, monkeypatch):
     with process_with_active_thread("live_migration") as process:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(answer_late)
-            assert await wait_while_active(answered, process.pid, stall_seconds=1.2)
+            assert await wait_while_active(
+                answered, partial(sample_threads, process.pid), stall_seconds=1.2
+            )
         resume(mock_clock)
-        assert not await wait_while_active(trio.Event(), process.pid, 0.2, max_seconds=0.5)
+        assert not await wait_while_active(
+            trio.Event(), partial(sample_threads, process.pid), 0.2, max_seconds=0.5
+        )
 
 
 @pytest.mark.parametrize(("thread", "stopped"), [("CPU 0/KVM", False), ("live_migration", True)])
@@ -57,5 +63,7 @@ async def test_neither_a_vcpu_nor_a_stopped_thread_extends_it(thread, stopped):
     with process_with_active_thread(thread) as process, trio.fail_after(50):
         if stopped:
             process.send_signal(signal.SIGSTOP)
-        assert not await wait_while_active(trio.Event(), process.pid, stall_seconds=0.2)
+        assert not await wait_while_active(
+            trio.Event(), partial(sample_threads, process.pid), stall_seconds=0.2
+        )
     assert sample_threads(process.pid).counter == 0

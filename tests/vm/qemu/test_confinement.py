@@ -16,11 +16,12 @@ import trio
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.access import QemuGroup, choose_qemu_user
 from novacron.vm.qemu.command_line import memory_bytes
 from novacron.vm.qemu.installation import QemuLocator
 from novacron.vm.qemu.launcher import PROGRAM, Launch, Launcher
-from novacron.vm.qemu.processes import wait_for_exit
+from novacron.vm.qemu.local_processes import wait_for_exit
 from novacron.vm.qemu.qmp import QmpMonitor
 from novacron.vm.spec import Disk, Nic, Publish, Vm
 from novacron.vm.storage.qemu_img import create
@@ -138,7 +139,7 @@ async def test_a_node_that_runs_as_root_gives_its_guests_to_another_user(
     (machine / "disk").write_text("disk")
     (machine / "disk").chmod(0o600)
     said = await said_by(
-        Launcher(VmSettings(user="nobody"), open_data),
+        Launcher(VmSettings(user="nobody"), open_data, local_processes),
         open_data,
         "id -u; echo written >>disk; cat disk; umask; "
         f"ls {open_data.root}; cat {open_data.root}/identity.json",
@@ -169,7 +170,9 @@ async def monitor(place: Path) -> AsyncIterator[QmpMonitor]:
         while not (place / "qmp").exists():
             await trio.sleep(0.01)
     async with trio.open_nursery() as nursery:
-        opened = await QmpMonitor.open(place / "qmp", lambda *_: None, timeout_seconds=60)
+        opened = await QmpMonitor.open(
+            local_processes, place / "qmp", lambda *_: None, timeout_seconds=60
+        )
         nursery.start_soon(opened.listen)
         yield opened
         opened.close()
@@ -184,7 +187,7 @@ async def test_qemu_has_all_that_it_needs(open_data: DataDirectory, user: str) -
     await create(image, 16 * MIB, what="test")
     image.chmod(0o644)
     await create(disk, 16 * MIB, backing="../../images/base.qcow2", format="qcow2", what="test")
-    qemu = await QemuLocator(None).get()
+    qemu = await QemuLocator(None, local_processes).get()
     machine = Vm(
         name="web",
         memory_bytes=32 * MIB,
@@ -193,7 +196,7 @@ async def test_qemu_has_all_that_it_needs(open_data: DataDirectory, user: str) -
         nics=(Nic(mac="52:54:00:00:00:01", publish=(Publish(host_port=0, guest_port=22),)),),
         display="vnc",
     )
-    launcher = Launcher(VmSettings(user=user), open_data)
+    launcher = Launcher(VmSettings(user=user), open_data, local_processes)
     child = await launcher.start(
         Launch(
             id=machine.id,
@@ -251,7 +254,7 @@ async def test_a_node_and_a_launcher_of_two_users_share_the_files_of_machines(
     rights = {"user": launchers.pw_uid, "group": node.pw_gid, "extra_groups": []}
     await trio.run_process(serve, cwd=place, **rights)
     with as_user(node.pw_uid, node.pw_gid):
-        launcher = Launcher(VmSettings(launcher=str(place / "socket")), open_data)
+        launcher = Launcher(VmSettings(launcher=str(place / "socket")), open_data, local_processes)
         script = f"id -u; echo more >>disk; cat disk; echo mine >made; cat {open_data.secrets}/key"
         said = (await said_by(launcher, open_data, script)).splitlines()
         assert said[:2] == [str(launchers.pw_uid), "diskmore"]

@@ -3,18 +3,18 @@
 import pytest
 
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
-from novacron.vm.qemu import cpu_probe
+from novacron.vm.qemu import cpu_probe, local_processes
 from novacron.vm.qemu.cpu_models import normalize_model, read_model_names
 from novacron.vm.qemu.cpu_probe import CpuProbe, CpuProbeError
 from novacron.vm.qemu.features import check_cpu_compatible
 from novacron.vm.qemu.installation import QemuLocator
-from novacron.vm.qemu.processes import is_running
+from novacron.vm.qemu.local_processes import is_running
 from tests.orchestration.qemu_host import until
 from tests.vm.qemu.stand_ins import kvm_qemu, stand_in
 
 
 async def probe(launcher, model, path=None):
-    qemu = await QemuLocator(path).get()
+    qemu = await QemuLocator(path, local_processes).get()
     return await CpuProbe(launcher).probe(qemu, "tcg", qemu.machine_type, model)
 
 
@@ -68,7 +68,7 @@ async def test_a_probe_that_hangs_is_killed(launcher, launcher_data, monkeypatch
 
 
 async def test_a_model_is_probed_again_only_after_a_while(launcher, launcher_data, monkeypatch):
-    qemu = await QemuLocator(kvm_qemu(launcher_data.root, ["avx2"])).get()
+    qemu = await QemuLocator(kvm_qemu(launcher_data.root, ["avx2"]), local_processes).get()
     remembering, forgetting = CpuProbe(launcher), CpuProbe(launcher)
 
     async def features(cpu, model="host"):
@@ -85,7 +85,9 @@ async def test_a_model_is_probed_again_only_after_a_while(launcher, launcher_dat
 
 async def test_a_host_is_probed_again_after_a_failure(launcher, launcher_data):
     cpu = CpuProbe(launcher)
-    qemu = await QemuLocator(stand_in(launcher_data.root, "*-accel*) echo no KVM; exit 1 ;;")).get()
+    qemu = await QemuLocator(
+        stand_in(launcher_data.root, "*-accel*) echo no KVM; exit 1 ;;"), local_processes
+    ).get()
     await cpu.probe_host(qemu, "kvm")
     assert "no KVM" in cpu.problem
     assert not cpu.host_features
@@ -105,7 +107,7 @@ def test_model_names_are_read_from_old_and_new_qemus(prefix):
 
 
 async def test_any_letter_case_will_do():
-    known = await QemuLocator(None).cpu_models()
+    known = await QemuLocator(None, local_processes).cpu_models()
     typed = "haswell-NOTSX,+PCID,HLE=Off,vendor=GenuineIntel,"
     assert normalize_model(typed, known) == "Haswell-noTSX,+pcid,hle=off,vendor=GenuineIntel"
 

@@ -11,7 +11,7 @@ import pytest
 
 from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
-from novacron.vm.qemu import processes
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.guards import Guard
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.launch_attempts import check_not_ending, kill_stuck_launch
@@ -38,7 +38,15 @@ def guarded(launcher: Launcher) -> Guarded:
 def guest_of(launcher: Launcher, child: Child) -> Guest:
     process = Process(child.id, child.pid, child.started)
     kill = partial(launcher.kill, process=process)
-    return Guest(child.id, "web", process, launcher.run_root / child.id, lambda _: None, kill)
+    return Guest(
+        child.id,
+        "web",
+        local_processes,
+        process,
+        launcher.run_root / child.id,
+        lambda _: None,
+        kill,
+    )
 
 
 async def until_only_the_call_remains(child: Child) -> None:
@@ -91,11 +99,11 @@ async def test_a_frozen_guarded_process_continues_only_with_a_new_deadline(launc
     child = await guarded.start()
     await guarded.freeze(child)
     await launcher.kill("vm", signal.SIGCONT)
-    assert processes.is_frozen(child.pid)
+    assert local_processes.is_frozen(child.pid)
     os.kill(child.pid, signal.SIGCONT)
-    await until(lambda: processes.is_frozen(child.pid))
+    await until(lambda: local_processes.is_frozen(child.pid))
     await launcher.set_watchdog(["vm"], clock.boot() + 1000)
-    assert not processes.is_frozen(child.pid)
+    assert not local_processes.is_frozen(child.pid)
 
 
 async def test_a_terminated_launcher_waits_for_the_calls_of_guarded_processes(launcher, guarded):
@@ -105,7 +113,7 @@ async def test_a_terminated_launcher_waits_for_the_calls_of_guarded_processes(la
     assert await launcher.pid() == pid
     guarded.end_request(child)
     await wait_ended(child)
-    await until(lambda: processes.start_time(pid) is None)
+    await until(lambda: local_processes.start_time(pid) is None)
 
 
 @pytest.mark.root("shares another process's files, whatever Yama allows")
@@ -125,9 +133,9 @@ async def test_a_helper_shares_the_disks_of_a_process_for_as_long_as_it_fails_to
     os.kill(holder, signal.SIGSTOP)  # In place of a read that waits for the server.
     os.kill(pid, signal.SIGKILL)
     await wait_ended(child)
-    assert processes.is_frozen(holder)
+    assert local_processes.is_frozen(holder)
     os.kill(holder, signal.SIGCONT)
-    await until(lambda: processes.start_time(holder) is None)
+    await until(lambda: local_processes.start_time(holder) is None)
 
 
 async def test_a_signal_for_an_earlier_process_spares_its_successor(launcher, guarded):
@@ -207,7 +215,7 @@ async def test_a_hung_pool_holds_up_neither_the_launcher_nor_another_pool(launch
         await until(lambda: len(helpers_of(pid, "novacron-notice")) == 1)
         [reader] = helpers_of(pid, "novacron-notice")
         assert os.listdir(f"/proc/{reader}/fd") == ["3"]
-        assert not processes.is_realtime(reader)
+        assert not local_processes.is_realtime(reader)
         await launcher.set_watchdog([one.id for one in stuck], None)
         await until(lambda: not helpers_of(pid, "novacron-notice"))
 

@@ -20,8 +20,9 @@ from novacron.vm.errors import (
     VmNotFoundError,
     VmUnavailableError,
 )
-from novacron.vm.qemu import processes
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.launcher import MAX_LOG_BYTES, PROGRAM, Child, Launch, Launcher
+from novacron.vm.qemu.processes import Process
 from tests.waiting import DEADLINE
 
 MIB = 1024**2
@@ -51,7 +52,7 @@ async def test_a_process_has_its_memory_its_log_and_nothing_else(
     child = await launcher.start(
         shell(place, "ls -1 /proc/$$/fd; umask; env; readlink /proc/$$/fd/3", memory_bytes=MIB)
     )
-    await processes.wait_for_exit(child.pid, child.started)
+    await local_processes.wait_for_exit(child.pid, child.started)
     said = (place / "log").read_text().splitlines()
     assert said[:5] == ["0", "1", "2", "3", "0007"]
     assert sorted(line.partition("=")[0] for line in said[5:-1]) == ["LANG", "PATH", "PWD"]
@@ -63,7 +64,7 @@ async def test_the_memory_of_a_large_guest_is_freed_after_its_end(
 ) -> None:
     script = f"head -c {100 * MIB} /dev/zero >&3"
     child = await launcher.start(shell(place, script, memory_bytes=100 * MIB))
-    await processes.wait_for_exit(child.pid, child.started)
+    await local_processes.wait_for_exit(child.pid, child.started)
     process = Path(f"/proc/{await launcher_pid(launcher)}")
 
     def holds_memory() -> bool:
@@ -79,7 +80,7 @@ async def test_a_descriptor_that_is_passed_is_the_fourth(launcher: Launcher, pla
     ours, its = os.pipe()
     try:
         child = await launcher.start(shell(place, "echo hello >&4", descriptors=(its,)))
-        await processes.wait_for_exit(child.pid, child.started)
+        await local_processes.wait_for_exit(child.pid, child.started)
         assert os.read(ours, 100) == b"hello\n"
     finally:
         os.close(ours)
@@ -91,7 +92,7 @@ async def test_it_tells_how_a_process_ended_until_that_is_forgotten(
 ) -> None:
     for script, status in (("exit 3", "exit 3"), ("kill -9 $$", "signal 9")):
         child = await launcher.start(shell(place, script))
-        await processes.wait_for_exit(child.pid, child.started)
+        await local_processes.wait_for_exit(child.pid, child.started)
         [found] = await launcher.children()
         assert (found.pid, found.ended, found.status) == (child.pid, True, status)
     await launcher.forget("machine")
@@ -151,7 +152,7 @@ async def test_another_node_finds_what_one_before_it_started(
     launcher: Launcher, place: Path, launcher_data: DataDirectory
 ) -> None:
     child = await launcher.start(shell(place, "sleep 1000", memory_bytes=MIB))
-    after = Launcher(VmSettings(), launcher_data)
+    after = Launcher(VmSettings(), launcher_data, local_processes)
     assert await after.children() == [child]
     os.close(await after.open_memory("machine"))
 
@@ -160,7 +161,7 @@ async def test_nodes_that_start_at_once_share_one_launcher(launcher_data: DataDi
     pids: set[int] = set()
 
     async def start() -> None:
-        launcher = Launcher(VmSettings(), launcher_data)
+        launcher = Launcher(VmSettings(), launcher_data, local_processes)
         await launcher.ensure()
         pids.add(await launcher_pid(launcher))
 
@@ -190,7 +191,7 @@ async def test_an_upgrade_keeps_processes_memory_and_their_ends(
     launcher: Launcher, place: Path
 ) -> None:
     ended = await launcher.start(shell(place, "exit 5", id="ended"))
-    await processes.wait_for_exit(ended.pid, ended.started)
+    await local_processes.wait_for_exit(ended.pid, ended.started)
     child = await launcher.start(shell(place, "sleep 1000", memory_bytes=MIB))
     pid, before = await launcher_pid(launcher), await launcher.children()
     memory = await launcher.open_memory("machine")
@@ -204,7 +205,7 @@ async def test_an_upgrade_keeps_processes_memory_and_their_ends(
     assert os.pread(memory, 4, 0) == b"kept"
     os.close(memory)
     os.kill(child.pid, signal.SIGKILL)
-    await processes.wait_for_exit(child.pid, child.started)
+    await local_processes.wait_for_exit(child.pid, child.started)
     assert (await launcher.children())[1].status == "signal 9"
 
 
@@ -227,19 +228,19 @@ async def test_processes_outlive_a_launcher_that_is_killed(launcher: Launcher, p
         )
     )
     pid = await launcher_pid(launcher)
-    started = processes.start_time(pid)
+    started = local_processes.start_time(pid)
     assert started is not None
     os.kill(pid, signal.SIGKILL)
-    await processes.wait_for_exit(pid, started)
+    await local_processes.wait_for_exit(pid, started)
     await launcher.ensure()
     assert await launcher_pid(launcher) != pid
     assert await launcher.children() == []
-    found = processes.Process(id, child.pid, child.started)
-    assert found in await processes.list_running()
+    found = Process(id, child.pid, child.started)
+    assert found in await local_processes.list_running()
     os.kill(child.pid, signal.SIGKILL)
-    await processes.wait_for_exit(child.pid, child.started)
-    assert not processes.is_running(child.pid, child.started)
-    assert found not in await processes.list_running()
+    await local_processes.wait_for_exit(child.pid, child.started)
+    assert not local_processes.is_running(child.pid, child.started)
+    assert found not in await local_processes.list_running()
 
 
 async def test_a_launcher_of_a_service_manager_that_is_missing_is_named(
@@ -247,7 +248,7 @@ async def test_a_launcher_of_a_service_manager_that_is_missing_is_named(
 ) -> None:
     settings = VmSettings(launcher=str(tmp_path / "nowhere" / "socket"))
     with pytest.raises(VmUnavailableError) as caught:
-        await Launcher(settings, launcher_data).ensure()
+        await Launcher(settings, launcher_data, local_processes).ensure()
     assert "systemctl enable --now novacron-launcher.service" in str(caught.value)
     assert caught.value.key == "vm.launcher"
 
@@ -275,7 +276,7 @@ async def test_an_older_launcher_becomes_the_program_of_the_node_that_finds_it(
 async def test_a_log_that_grew_long_is_put_aside(launcher: Launcher, place: Path) -> None:
     (place / "log").write_bytes(b"x" * (MAX_LOG_BYTES + 1))
     child = await launcher.start(shell(place, "echo short"))
-    await processes.wait_for_exit(child.pid, child.started)
+    await local_processes.wait_for_exit(child.pid, child.started)
     assert (place / "log").read_text() == "short\n"
     assert (place / "log.1").stat().st_size == MAX_LOG_BYTES + 1
 
@@ -322,5 +323,5 @@ async def test_what_has_a_watchdog_dies_with_it(launcher: Launcher, place: Path)
     free = await launcher.start(shell(place, "sleep 1000", id="free"))
     os.kill(await launcher_pid(launcher), signal.SIGKILL)
     with trio.fail_after(DEADLINE):
-        await processes.wait_for_exit(bound.pid, bound.started)
-    assert processes.is_running(free.pid, free.started)
+        await local_processes.wait_for_exit(bound.pid, bound.started)
+    assert local_processes.is_running(free.pid, free.started)

@@ -17,8 +17,9 @@ from novacron.config.vm import VmSettings
 from novacron.orchestration.checks.doctor.launcher import check_watchdog_priority
 from novacron.pacing import clock
 from novacron.vm.errors import VmNotFoundError
-from novacron.vm.qemu import processes
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.launcher import PROGRAM, Launch, Launcher
+from novacron.vm.qemu.processes import Process
 from tests.orchestration.qemu_host import MIB, until
 
 
@@ -27,7 +28,9 @@ class Unit:
         self.directory = data.root / "vm"
         self.directory.mkdir()
         self.program = shutil.copy(PROGRAM, self.directory)
-        self.launcher = Launcher(VmSettings(launcher=str(self.directory / "socket")), data)
+        self.launcher = Launcher(
+            VmSettings(launcher=str(self.directory / "socket")), data, local_processes
+        )
         self.started = []
 
     def start(self, command="supervise", *options, **environment):
@@ -69,18 +72,18 @@ async def test_a_failover_vm_survives_a_restart_and_is_fenced_throughout(unit):
     pid = await unit.pid()
     await unit.stop(main)
     assert await unit.launcher.set_watchdog(["vm"], clock.boot() + 0.05) == {"vm"}
-    await until(lambda: processes.is_frozen(vm.pid), "the freeze while the unit is stopped")
+    await until(lambda: local_processes.is_frozen(vm.pid), "the freeze while the unit is stopped")
 
     unit.upgrade_program()
     main = unit.start()
     await unit.until_upgraded(pid)
     assert await unit.launcher.children() == [vm]
-    assert processes.is_frozen(vm.pid)
+    assert local_processes.is_frozen(vm.pid)
     await unit.launcher.set_watchdog(["vm"], None)
-    assert not processes.is_frozen(vm.pid)
+    assert not local_processes.is_frozen(vm.pid)
 
     os.kill(pid, signal.SIGKILL)
-    await processes.wait_for_exit(vm.pid, vm.started)
+    await local_processes.wait_for_exit(vm.pid, vm.started)
     assert await trio.to_thread.run_sync(main.wait) == 1
 
 
@@ -91,7 +94,7 @@ async def test_a_stopped_unit_keeps_its_launcher_only_until_the_last_failover_vm
     await unit.stop(main)
     assert await unit.pid() == pid
     os.kill(vm.pid, signal.SIGKILL)
-    await until(lambda: processes.start_time(pid) is None, "the launcher's end")
+    await until(lambda: local_processes.start_time(pid) is None, "the launcher's end")
 
 
 async def test_a_reload_upgrades_both_processes(unit):
@@ -124,7 +127,7 @@ async def test_a_launcher_that_is_the_main_process_gets_a_supervisor_once(unit):
         with pytest.raises(BlockingIOError):
             manager.recv(100)
     os.kill(supervisor, signal.SIGTERM)
-    await until(lambda: processes.start_time(supervisor) is None, "the supervisor's end")
+    await until(lambda: local_processes.start_time(supervisor) is None, "the supervisor's end")
     assert await unit.launcher.children() == [vm]
 
 
@@ -158,16 +161,16 @@ async def test_a_new_launcher_can_kill_an_earlier_ones_vm_and_no_other_process(u
         await unit.stop(main)
         main = unit.start("supervise", "--user", "nobody")
         assert await unit.pid() != pid
-        refused = [processes.Process("vm", vm.pid, vm.started + 1)]
+        refused = [Process("vm", vm.pid, vm.started + 1)]
         if os.geteuid() == 0:
-            refused.append(processes.Process("vm", main.pid, processes.start_time(main.pid)))
+            refused.append(Process("vm", main.pid, local_processes.start_time(main.pid)))
         for process in refused:
             with pytest.raises(VmNotFoundError):
                 await unit.launcher.kill("vm", signal.SIGKILL, process)
-        await unit.launcher.kill("vm", signal.SIGKILL, processes.Process("vm", vm.pid, vm.started))
-        await processes.wait_for_exit(vm.pid, vm.started)
+        await unit.launcher.kill("vm", signal.SIGKILL, Process("vm", vm.pid, vm.started))
+        await local_processes.wait_for_exit(vm.pid, vm.started)
     finally:
-        if processes.is_running(vm.pid, vm.started):
+        if local_processes.is_running(vm.pid, vm.started):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(vm.pid, signal.SIGKILL)
 

@@ -20,7 +20,7 @@ from novacron.orchestration.checks.doctor import confinement
 from novacron.orchestration.checks.doctor.confinement import ConfinementTrial, check_running_vms
 from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.live import hot_plug
-from novacron.vm.qemu import installation
+from novacron.vm.qemu import installation, local_processes
 from novacron.vm.qemu.launcher import FIRST_CONFINING_VERSION, PROGRAM, Launcher
 from novacron.vm.qemu.passed_files import LIST_FILE
 from novacron.vm.qemu.run_directory import HARDWARE_FILE
@@ -161,7 +161,9 @@ async def test_the_doctor_finds_what_is_open_when_vms_have_the_nodes_user(place:
     settings = VmSettings(launcher=str(place / "launcher/socket"))
     with serve(place) as process:
         try:
-            trial = ConfinementTrial(Launcher(settings, DataDirectory(place / "data")))
+            trial = ConfinementTrial(
+                Launcher(settings, DataDirectory(place / "data"), local_processes)
+            )
             finding = await trial.check_vms_are_apart()
         finally:
             process.kill()

@@ -13,7 +13,7 @@ import trio
 
 from novacron.units import MIB
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.qemu import command_line, installation, passed_devices
+from novacron.vm.qemu import command_line, installation, local_processes, passed_devices
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.launcher import Launch
 from novacron.vm.qemu.passed_devices import InheritedDevices
@@ -78,7 +78,7 @@ async def running(launcher, directory, *nodes):
         launch = Launch(VM, tuple(argv), str(directory), log=str(directory / "log"))
         child = await launcher.start(launch._replace(descriptors=tuple(devices.descriptors)))
     process = Process(VM, child.pid, child.started)
-    guest = Guest(VM, "db", process, directory, lambda _: None, launcher.kill)
+    guest = Guest(VM, "db", local_processes, process, directory, lambda _: None, launcher.kill)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(guest.supervise)
         try:

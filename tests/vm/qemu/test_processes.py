@@ -8,7 +8,7 @@ import subprocess
 import pytest
 import trio
 
-from novacron.vm.qemu.processes import is_running, start_time, wait_for_exit
+from novacron.vm.qemu.local_processes import is_running, start_time, wait_for_exit
 
 
 def test_a_zombie_counts_as_ended() -> None:

@@ -10,6 +10,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from novacron.vm.errors import VmUnresponsiveError
+from novacron.vm.qemu.processes import Activity
 from novacron.vm.qemu.qmp import UNSOLICITED_PER_SECOND, QmpMonitor
 
 
@@ -80,8 +81,10 @@ async def test_an_event_is_dated_by_its_timestamp_if_that_is_plausible(
     assert ages == [pytest.approx(age_seconds)]
 
 
-@pytest.mark.parametrize("pid", [None, 0], ids=["fixed timeout", "while active"])
-async def test_a_stall_of_the_node_is_no_timeout(pid, mock_clock):
+@pytest.mark.parametrize(
+    "sample", [None, lambda: Activity(0, False)], ids=["fixed timeout", "while active"]
+)
+async def test_a_stall_of_the_node_is_no_timeout(sample, mock_clock):
     monitor, qemu = connected()
 
     async def respond_after_stall():
@@ -94,5 +97,5 @@ async def test_a_stall_of_the_node_is_no_timeout(pid, mock_clock):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(monitor.listen)
             nursery.start_soon(respond_after_stall)
-            assert await monitor.execute("query-status", pid=pid) == "running"
+            assert await monitor.execute("query-status", sample=sample) == "running"
             nursery.cancel_scope.cancel()

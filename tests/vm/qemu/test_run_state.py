@@ -18,7 +18,7 @@ from novacron.vm.qemu.qmp import QmpMonitor
 async def test_a_heartbeat_does_not_undo_an_event_that_follows_its_answer(
     tmp_path, answer, events, state
 ):
-    guest = Guest("id", "web", Mock(), tmp_path, Mock(), Mock())
+    guest = Guest("id", "web", Mock(), Mock(), tmp_path, Mock(), Mock())
     near, far = (trio.SocketStream(trio.socket.from_stdlib_socket(s)) for s in socket.socketpair())
     monitor = QmpMonitor(near, guest._handle_qmp_event)
     async with far, trio.open_nursery() as listening:

@@ -12,7 +12,7 @@ import pytest
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.vm.qemu import host_watchdog
+from novacron.vm.qemu import host_watchdog, local_processes
 from novacron.vm.qemu.launcher import PROGRAM, Launcher
 from tests.waiting import until
 
@@ -26,7 +26,7 @@ class Device:
         self.reader = os.open(self.path, os.O_RDONLY | os.O_NONBLOCK)
         self.log = self.directory / "launcher.log"
         self.socket = self.directory / "socket"
-        self.launcher = Launcher(VmSettings(launcher=str(self.socket)), data)
+        self.launcher = Launcher(VmSettings(launcher=str(self.socket)), data, local_processes)
         self.processes: list[subprocess.Popen[bytes]] = []
         self._library = self.directory / "device.so"
         source = Path(__file__).with_suffix(".c")

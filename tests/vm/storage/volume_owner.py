@@ -11,7 +11,7 @@ from pathlib import Path
 import trio
 
 from novacron.units import KIB
-from novacron.vm.qemu import disk_io, passed_devices
+from novacron.vm.qemu import disk_io, local_processes, passed_devices
 from novacron.vm.qemu.qmp import QmpMonitor
 from novacron.vm.storage.device_chains import device_node
 from novacron.vm.storage.volumes import new_name
@@ -32,7 +32,9 @@ class BareQemu:
         """It reports no disk errors, so it keeps no names."""
 
     async def file_options(self, path):
-        return disk_io.of_process(self.process.pid).file_options(path)
+        return disk_io.of_command_line(local_processes.command_line(self.process.pid)).file_options(
+            path
+        )
 
     async def device_options(self, path):
         await passed_devices.pass_to_running(self.execute, node := device_node(path))
@@ -141,7 +143,7 @@ class Owner:
                     await trio.sleep(0.01)
                     with contextlib.suppress(OSError):
                         monitor = await QmpMonitor.open(
-                            socket, lambda *event: None, timeout_seconds=60
+                            local_processes, socket, lambda *event: None, timeout_seconds=60
                         )
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(monitor.listen)

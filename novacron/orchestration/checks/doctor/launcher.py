@@ -28,7 +28,6 @@ from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import loopback_guard
 from novacron.vm.qemu.launcher import Launch, Launcher
-from novacron.vm.qemu.processes import is_realtime, wait_for_exit
 
 TIMEOUT_SECONDS: Final = 5.0
 """Much shorter than the client's own timeout, which allows for a launcher restart."""
@@ -57,7 +56,7 @@ async def probe(
     with tempfile.TemporaryFile(buffering=0) as output:
         try:
             child = await launcher.start_with_output(launch, output.fileno())
-            await wait_for_exit(child.pid, child.started)
+            await launcher.processes.wait_for_exit(child.pid, child.started)
         except trio.Cancelled:
             with trio.move_on_after(KILL_SECONDS, shield=True), contextlib.suppress(VmError):
                 await launcher.kill(id, signal.SIGKILL)
@@ -139,7 +138,7 @@ async def check_cgroup_limits(launcher: Launcher) -> Finding:
 async def check_watchdog_priority(launcher: Launcher) -> Finding:
     if not await is_reachable(launcher):
         return NEEDS_LAUNCHER
-    if is_realtime(await launcher.pid()):
+    if launcher.processes.is_realtime(await launcher.pid()):
         return ok("has real-time priority, to freeze fail-over VMs in time")
     if not launcher.is_service:
         return skipped(

@@ -75,7 +75,7 @@ class Doctor:
         self._pools = storage
         self._peers = context.peers
         self._state = context.state
-        self._launcher = Launcher(context.vm_settings, context.data)
+        self._launcher = Launcher(context.vm_settings, context.data, hypervisor.processes)
         self._trial_vm = TrialVm(context.own.id, hypervisor, self._launcher, storage)
         self._confinement = ConfinementTrial(self._launcher)
         self._code_at_start = versions.code_fingerprint(versions.PACKAGE_DIRECTORY)

@@ -30,7 +30,7 @@ from novacron.vm.errors import VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.command_line import CONSOLE_LOG, MONITOR
 from novacron.vm.qemu.launcher import Launcher
-from novacron.vm.qemu.processes import Process, is_running
+from novacron.vm.qemu.processes import Process
 from novacron.vm.qemu.qmp import QmpMonitor
 from novacron.vm.spec import Disk, Nic, Vm
 from novacron.vm.storage import volumes
@@ -144,7 +144,8 @@ class TrialVm:
             )
         seconds = trio.current_time() - started_at
         # Without its monitor the node could neither pause nor stop nor migrate a VM.
-        (await QmpMonitor.open(self._run_directory / MONITOR, lambda *event: None)).close()
+        path = self._run_directory / MONITOR
+        (await QmpMonitor.open(self._launcher.processes, path, lambda *event: None)).close()
         if response not in await driver_for(self._pools, LOCAL).read_file(disk.file):
             return failed(
                 "vm.disk_not_written",
@@ -164,7 +165,7 @@ class TrialVm:
     async def _wait_for_console(self, response: bytes, process: Process) -> bool:
         """Wait for *response* on the serial console; return False if QEMU exits first."""
         console = trio.Path(self._run_directory / CONSOLE_LOG)
-        while is_running(process.pid, process.started):
+        while self._launcher.processes.is_running(process.pid, process.started):
             with contextlib.suppress(FileNotFoundError):
                 if response in await console.read_bytes():
                     return True

@@ -23,7 +23,6 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.nodes.status import ReportedLoad
 from novacron.orchestration.scheduler.balancing.records import BALANCING, balancing_of
-from novacron.orchestration.vms.metrics.probes import read_process_usage
 from novacron.pacing import clock
 from novacron.placement.load import WINDOW_SECONDS, Load, Trend, assumed_load, demand, total_load
 from novacron.placement.moves import RETURN_SECONDS
@@ -151,7 +150,7 @@ class LoadMeter:
             use, processes = await trio.to_thread.run_sync(
                 lambda: (
                     read_cpu_use(HostFiles(), os.sched_getaffinity(0), os.sysconf("SC_CLK_TCK")),
-                    read_process_usage(pids.values()),
+                    self._host.hypervisor.processes.usage(pids.values()),
                 )
             )
         except (OSError, ValueError) as exc:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -32,17 +31,6 @@ def read_host_usage() -> tuple[int, dict[str, float]]:
             totals["received"] = totals.get("received", 0) + nic.bytes_recv
             totals["sent"] = totals.get("sent", 0) + nic.bytes_sent
     return memory.total - memory.available, totals
-
-
-def read_process_usage(pids: Iterable[int]) -> dict[int, tuple[float, int]]:
-    """Return the CPU seconds and resident bytes of those processes that still exist. Blocks."""
-    ticks, page_bytes = os.sysconf("SC_CLK_TCK"), os.sysconf("SC_PAGE_SIZE")
-    found = {}
-    for pid in pids:
-        with contextlib.suppress(OSError), open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
-            fields = file.read().rpartition(b")")[2].split()
-            found[pid] = (int(fields[11]) + int(fields[12])) / ticks, int(fields[21]) * page_bytes
-    return found
 
 
 def read_tap_traffic() -> dict[str, tuple[int, int]]:

@@ -179,7 +179,10 @@ class UsageSampler:
                 guest.taps = await trio.to_thread.run_sync(tap_records.find, guest.directory, nics)
         pids, has_taps = [one.process.pid for one in guests], any(one.taps for one in guests)
         return await trio.to_thread.run_sync(
-            lambda: (probes.read_process_usage(pids), probes.read_tap_traffic() if has_taps else {})
+            lambda: (
+                self._host.hypervisor.processes.usage(pids),
+                probes.read_tap_traffic() if has_taps else {},
+            )
         )
 
     async def _sample_vm_logging_errors(

@@ -11,7 +11,7 @@ import trio
 from novacron.orchestration.availability.failover.requests import RecoverVm
 from novacron.orchestration.fence.hosted import SURRENDER_LABEL, Description, Surrender
 from novacron.orchestration.frame.requests import OfVm, StopVm
-from novacron.orchestration.vms import autostart
+from novacron.vm.qemu import local_processes
 from novacron.vm.spec import Taken, Vm
 from novacron.vm.storage.directory import late_writes
 from tests.orchestration.qemu_host import MIB, create, disk_path, do, failure, state, until
@@ -78,7 +78,7 @@ async def test_only_a_host_that_has_lacked_the_pool_since_its_boot_has_no_late_w
 ):
     mount, boot_id = tmp_path / "mount", tmp_path / "boot_id"
     mount.mkdir()
-    monkeypatch.setattr(autostart, "_BOOT_ID", boot_id)
+    monkeypatch.setattr(local_processes, "boot_id", boot_id.read_text)
     host.vm |= {"pools": {"team": str(mount)}, "shared_pools": ("team",)}
 
     def may_have_written(parts):

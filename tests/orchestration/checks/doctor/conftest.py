@@ -11,6 +11,7 @@ import pytest
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.launcher import Launcher
 from tests.vm.launching import nothing_left
 
@@ -28,10 +29,12 @@ def data() -> Iterator[DataDirectory]:
 
 @pytest.fixture
 def launcher(data: DataDirectory) -> Launcher:
-    return Launcher(VmSettings(), data)
+    return Launcher(VmSettings(), data, local_processes)
 
 
 @pytest.fixture
 def no_launcher(data: DataDirectory) -> Launcher:
     """The client of a launcher service that is not running."""
-    return Launcher(VmSettings(launcher=str(data.root / "absent" / "socket")), data)
+    return Launcher(
+        VmSettings(launcher=str(data.root / "absent" / "socket")), data, local_processes
+    )

@@ -11,7 +11,7 @@ import trio
 from novacron.config.vm import VmSettings
 from novacron.orchestration.checks.doctor import launcher as checks
 from novacron.orchestration.checks.doctor.launcher import ProbeResult
-from novacron.vm.qemu import loopback_guard
+from novacron.vm.qemu import local_processes, loopback_guard
 from novacron.vm.qemu.launcher import Launcher
 from tests.waiting import DEADLINE
 
@@ -22,7 +22,9 @@ async def test_a_launcher_with_a_user_for_vms_is_in_order(launcher):
 
 
 async def test_vms_under_the_nodes_own_user_are_a_warning(data):
-    launcher = Launcher(VmSettings(user="root" if os.geteuid() == 0 else None), data)
+    launcher = Launcher(
+        VmSettings(user="root" if os.geteuid() == 0 else None), data, local_processes
+    )
     assert (await checks.check_launcher_running(launcher)).code == "launcher.same_user"
 
 
@@ -44,7 +46,7 @@ async def test_a_missing_launcher_is_reported_once(no_launcher):
 
 
 async def test_a_launcher_that_died_and_left_its_directory(data, autojump_clock):
-    launcher = Launcher(VmSettings(launcher=str(data.root / "socket")), data)
+    launcher = Launcher(VmSettings(launcher=str(data.root / "socket")), data, local_processes)
     assert (await checks.check_launcher_running(launcher)).code == "launcher.unreachable"
 
 

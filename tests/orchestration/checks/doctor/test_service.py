@@ -11,6 +11,7 @@ from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.hooks import Hooks
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu import local_processes
 from novacron.vm.storage.pools import Pools
 from tests.orchestration.twins import Switchboard
 
@@ -22,7 +23,7 @@ def broken_doctor(data, degraded=(), bridges=("absent0",)):
     )
     pools, board = Pools(settings, data), Switchboard()
     board.node("b")
-    hypervisor = Hypervisor(settings, data, pools, lambda guest: None)
+    hypervisor = Hypervisor(settings, data, pools, local_processes, lambda guest: None)
     node = SimpleNamespace(degraded=lambda: degraded)
     context = NodeContext(
         own=Node("a", "a"),

@@ -7,7 +7,7 @@ from novacron.config.vm import VmSettings
 from novacron.orchestration.checks.doctor import trial_vm
 from novacron.orchestration.checks.doctor.trial_vm import TrialVm
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.qemu import processes
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage.pools import Pools
 from tests.orchestration.qemu_host import until
@@ -16,8 +16,8 @@ from tests.orchestration.qemu_host import until
 def trial(data, **settings):
     settings = VmSettings(accelerator="tcg", **settings)
     pools = Pools(settings, data)
-    hypervisor = Hypervisor(settings, data, pools, lambda guest: None)
-    return TrialVm(str(data.root), hypervisor, Launcher(settings, data), pools)
+    hypervisor = Hypervisor(settings, data, pools, local_processes, lambda guest: None)
+    return TrialVm(str(data.root), hypervisor, Launcher(settings, data, local_processes), pools)
 
 
 async def traces(vm, data, launcher):
@@ -25,7 +25,7 @@ async def traces(vm, data, launcher):
     return [
         *(data.root / "vm").glob("run/*"),
         *(data.root / "vm").glob("pool/*/*"),
-        *(one for one in await processes.list_running() if one.vm_id == vm.id),
+        *(one for one in await local_processes.list_running() if one.vm_id == vm.id),
         *await launcher.children(),
     ]
 
