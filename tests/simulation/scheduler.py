@@ -116,6 +116,12 @@ class Process:
             raise ProcessEndedError(f"{self.name} has ended")
         return results[0].unwrap()
 
+    def read(self, function, *args):
+        """Return what the plain *function* gives in this process, with its host's clocks."""
+        context = contextvars.Context()
+        context.run(_PROCESS.set, self)
+        return context.run(function, *args)
+
     def on_exit(self, callback):
         """Call *callback* when the process ends, for what a kernel does then: close and unlock."""
         if self.is_alive:

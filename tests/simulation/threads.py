@@ -38,6 +38,11 @@ class _Call:
         self._process = current_process()
         self.raise_cancel = None
 
+    @property
+    def task(self):
+        """The task that waits for the call; None once it has abandoned the thread."""
+        return self._task
+
     def abort(self, raise_cancel):
         self.raise_cancel = raise_cancel
         if not self._abandon_on_cancel:

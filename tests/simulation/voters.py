@@ -90,6 +90,7 @@ class Voters:
         """The share of commits that are applied, but whose caller is not told."""
         self.late_commits = 0.0
         """The share of commits that are applied many seconds later, even if their voter has died."""
+        self.stalled_until = 0.0
         self.scheduler, self.random = world.scheduler, world.random("voters")
         self._links, self._trace = world.links, world.trace
         self.engines = {host: VoterEngine(self, host) for host in hosts}
@@ -117,6 +118,10 @@ class Voters:
     def slow(self, host, seconds):
         """Let the voter on *host* take about *seconds* for each request, as on a busy disk."""
         self.engines[host].request_seconds = seconds
+
+    def stall(self, seconds):
+        """Let every request that needs the leader wait, until *seconds* from now."""
+        self.stalled_until = self.scheduler.now + seconds
 
     def heal(self):
         self.lost_answers = self.late_commits = 0.0
@@ -210,6 +215,9 @@ class VoterEngine:
         return seconds * (0.5 + self._voters.random.random())
 
     async def _wait_for_leader(self):
+        scheduler = self._voters.scheduler
+        if (stall_seconds := self._voters.stalled_until - scheduler.now) > 0:
+            await scheduler.sleep(stall_seconds)
         if self.is_in_touch:
             return
         with trio.move_on_after(REQUEST_TIMEOUT_SECONDS):
