@@ -254,6 +254,7 @@ class Scheduler(trio.abc.Instrument):
         """Like ``trio.run``. Killed tasks never end, so *async_fn* must exit the real process."""
         _run._ALLOW_DETERMINISTIC_SCHEDULING = True
         _run._r = self
+        self._poll = _run.TheIOManager.get_events
         _run.TheIOManager.get_events = lambda _, timeout: self._advance(timeout)
         _give_each_process_its_run_vars()
         gc.disable()
@@ -354,7 +355,11 @@ class Scheduler(trio.abc.Instrument):
             names = sorted({task.name for task in self.runnable})
             self.fail(StuckError(f"tasks run in a loop without waiting: {', '.join(names)}"))
         timers = self._timers
+        sockets = self._runner.io_manager
         while not self.runnable:
+            # The disks' Unix sockets, beside Trio's own. The kernel delivers to them at once.
+            if len(sockets._registered) > 1 and (events := self._poll(sockets, 0)):
+                return events
             deadline = self._runner.deadlines.next_deadline()
             if not timers or deadline < timers[0][0]:
                 if deadline == math.inf:

@@ -113,6 +113,7 @@ class PeerStream(MemoryStream):
         super().__init__()
         self.peer, self.service, self.lane = peer, service, lane
         self.socket = _DataSocket(boot.host.world.links, boot.process, self)
+        self._process, self._detached = boot.process, trio.Event()
 
     def _transmit(self, function, *args):
         if not self.socket.closed_why:
@@ -125,9 +126,36 @@ class PeerStream(MemoryStream):
     def yield_to_migrations(self):
         """The links have no bandwidth to share."""
 
+    def fileno(self):
+        return -1  # Only C would use it.
+
+    def attach(self, plain):
+        """Link the stream to a real socket, as the C engine does, until either of them ends."""
+        attached = trio.SocketStream(trio.socket.from_stdlib_socket(plain.dup()))
+        plain.close()
+
+        def detach():
+            self._process.forget_on_exit(detach)
+            attached.socket.close()
+            self.close()
+            self._detached.set()
+
+        async def copy(source, target):
+            with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+                async for data in source:
+                    await target.send_all(data)
+            detach()
+
+        self._process.on_exit(detach)
+        self._process.start_soon(copy, attached, self)
+        self._process.start_soon(copy, self, attached)
+
+    async def wait_closed(self):
+        await self._detached.wait()
+
 
 class PeerStreams:
-    """Has what ``NodePeers`` uses of ``ByteStreams``, without sockets and buffers for the C engine."""
+    """Has what ``NodePeers`` uses of ``ByteStreams``, without buffers for the C engine."""
 
     def __init__(self, boot):
         self._boot = boot
@@ -136,7 +164,7 @@ class PeerStreams:
     def register(self, service, handler, *, compress=False, attach=None, buffers=False):
         if service in self._services:
             raise ValueError(f"byte stream service {service} already has a handler")
-        self._services[service] = handler, attach is not None or buffers
+        self._services[service] = handler, attach, buffers
 
     def remove_handler(self, service):
         self._services.pop(service, None)
@@ -155,20 +183,24 @@ class PeerStreams:
             except NotServingYetError as exc:
                 raise PeerNotServingError(service, STATUS_STARTING, exc.what) from exc
             raise DwcpError(f"cannot open the stream {service}", why="the peer does not serve it")
-        handler, needs_engine = other.streams._services[service]
-        if needs_engine or attach is not None or buffers:
-            raise NotImplementedError(f"the stream {service} needs the C engine and real sockets")
+        handler, supply_socket, needs_buffers = other.streams._services[service]
+        if needs_buffers or buffers:
+            raise NotImplementedError(f"the stream {service} needs the buffers of the C engine")
         near = PeerStream(boot, other.host.id, service, lane)
         far = PeerStream(other, boot.host.id, service, lane)
         near.other, far.other = far, near
         Socket.connect(near.socket, far.socket)
-        other.process.start_soon(_serve, handler, far, name=f"peer stream {service}")
+        other.process.start_soon(_serve, handler, supply_socket, far, name=f"peer stream {service}")
+        if attach is not None:
+            near.attach(attach)
         return near
 
 
-async def _serve(handler, stream):
+async def _serve(handler, supply_socket, stream):
     async with stream:
         with contextlib.suppress(NovaCronError, trio.BrokenResourceError):
+            if supply_socket is not None:
+                stream.attach(await supply_socket(stream))
             await handler(stream)
 
 

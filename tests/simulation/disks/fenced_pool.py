@@ -1,0 +1,59 @@
+"""A pool that locks a VM's former QEMUs out by itself, as Ceph does. Its volumes are files."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from novacron.vm.errors import VmConflictError
+from novacron.vm.storage.directory.driver import DirectoryDriver
+from novacron.vm.storage.writers import Writers
+
+
+class FencedDriver(DirectoryDriver):
+    """``vm.pools`` has such a pool as ``fenced:DIRECTORY``."""
+
+    storage = None
+
+    @classmethod
+    def configure(cls, pool):
+        return pool._replace(
+            path=Path(pool.location.partition(":")[2]),
+            capabilities=pool.capabilities._replace(fences_writers=True),
+        )
+
+    def writers(self, vm_id):
+        return FencedWriters(self.storage, self.pool, vm_id)
+
+
+class FencedWriters(Writers):
+    """The protocol of Ceph's ``RbdWriters``, with the index in the server's memory."""
+
+    def __init__(self, storage, pool, vm_id):
+        self._mount = storage.mount_of(storage.current_host(), pool.path)
+        self._index = storage.writers.setdefault((pool.name, vm_id), {"generation": 0, "qemus": []})
+        self._vm_id = vm_id
+
+    def _files(self):
+        found = self._mount.server.open_files()
+        return [file for file in found if getattr(file.program, "vm_id", None) == self._vm_id]
+
+    async def _read_as_owner(self, vm):
+        await self._mount.wait_reachable()
+        if self._index["generation"] > vm.current_generation():
+            raise VmConflictError(
+                f"cannot start {vm.name}",
+                why=f"another node has taken over its disks in pool {self._mount.server.name}",
+            )
+
+    async def fence_other_nodes(self, vm):
+        await self._read_as_owner(vm)
+        self._index["generation"] = vm.current_generation()
+        for file in self._files():
+            if file.program in self._index["qemus"] and file.mount is not self._mount:
+                file.is_rejected = True
+
+    async def register(self, vm):
+        await self._read_as_owner(vm)
+        self._index["qemus"] += [
+            file.program for file in self._files() if file.mount is self._mount
+        ]
