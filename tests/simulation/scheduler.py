@@ -22,7 +22,7 @@ from trio.testing import MockClock
 
 WAKE_UP_SECONDS = 1e-6
 """A real timer is always a little late. An exact one would let rounding errors spin a loop."""
-MAX_STEPS_AT_ONE_TIME = 2_000_000
+MAX_STEPS_AT_ONE_TIME = 100_000
 STEPS_PER_COLLECTION = 50_000
 """Python's own schedule depends on what the process did before, and finalisers have effects."""
 
