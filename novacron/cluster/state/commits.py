@@ -96,7 +96,8 @@ class CommitBatcher:
         if group is not None and group.over:
             _COMMITS.inc("refused" if pending.made is None else "made")
             return pending.made
-        if group is not None and group.tries.doubt:
+        # The other members of a batch go on sending all of it, and it may be on its way now.
+        if group is not None and (group.tries.doubt or group.left < len(group.members)):
             _COMMITS.inc("unknown")
             raise StateUnknownError(what, why=group.tries.why, remedy=STATUS_REMEDY)
         _COMMITS.inc("away")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -156,3 +157,23 @@ async def test_a_permanent_refusal_reaches_every_caller_in_the_batch(state: Embe
     async with trio.open_nursery() as nursery:
         for number in range(5):
             nursery.start_soon(refused, f"k{number}")
+
+
+@pytest.mark.parametrize("endpoint", ["silent", "missing"])
+async def test_a_commit_whose_batch_others_still_send_is_not_reported_as_unapplied(
+    state: EmbeddedState, endpoint: str
+) -> None:
+    line = Faulty(state, random.Random(0))
+    line._chance.choice = lambda kinds: "well"  # type: ignore[assignment, method-assign]
+    line.open = trio.Event()
+    store = StateClient("a", lambda: [line] if endpoint == "silent" or line.open.is_set() else [])
+
+    async def give_up() -> None:
+        with pytest.raises(StateUnknownError):
+            await store.put("hasty", b"", within=0.2)
+        line.open.set()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(partial(store.put, "patient", b"", within=DEADLINE))
+        nursery.start_soon(give_up)
+    assert await store.get("hasty") is not None
