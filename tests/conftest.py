@@ -67,6 +67,15 @@ patch.object(providers, "is_local_module_file", lambda path: False).start()
 # With the default of 700 much of a test's time goes into looks for garbage that find none.
 gc.set_threshold(50_000)
 
+# The programs that tests start order their sets at random, as they do in production.
+os.environ.pop("PYTHONHASHSEED", None)
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_setupnodes() -> None:
+    """Give the workers a fixed order of sets of strings, which a simulation needs to replay."""
+    os.environ["PYTHONHASHSEED"] = "0"
+
 
 def pytest_collection_finish() -> None:
     """What was imported and collected stays to the end: no look for garbage need go through it.

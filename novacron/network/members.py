@@ -134,7 +134,8 @@ class Members:
                         await self._registry.wait_changed()
                 if waiting.cancelled_caught:
                     for session in random.sample(
-                        sorted(present, key=id), min(PUSH_PULL_PEERS, len(present))
+                        sorted(present, key=lambda one: one.node_id),
+                        min(PUSH_PULL_PEERS, len(present)),
                     ):
                         self._sent_version.pop(session, None)
                     # Repeated, or the peers would let the conflict expire.

@@ -127,8 +127,9 @@ class Boot:
     def _exit(self, code):
         self.exit_code = code
         self.process.kill()
-        failure = f" after {self.view.failure}" if self.view.failure else ""
-        text = f"{self.host.name}: the node exits with status {code}{failure}"
+        text = f"{self.host.name}: the node exits with status {code}"
+        if failure := self.view.failure:
+            text += f", because {failure['component']} has failed: {failure['what']}"
         self.host.world.trace.record("exit", text, host=self.host.name, code=code)
 
     def _construct(self):

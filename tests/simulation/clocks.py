@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.simulation.scheduler import current_host
 
-EPOCH_SECONDS = 1_900_000_000.0
+EPOCH_SECONDS = 1_500_000_000.0
 """The true wall-clock time at the start of a simulation."""
 MAX_SKEW_SECONDS = 0.5
 UPTIME_AT_POWER_ON_SECONDS = 10.0

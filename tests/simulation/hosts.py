@@ -7,6 +7,7 @@ import uuid
 from novacron.network.members import Member
 from tests.simulation.boots import Boot
 from tests.simulation.clocks import MAX_SKEW_SECONDS, HostClock
+from tests.simulation.machines import Machine
 from tests.simulation.scheduler import Process, current_process
 
 _HOST_FROZEN = "the host is frozen"
@@ -26,6 +27,7 @@ class Host:
         self.root = world.root / self.name
         self.root.mkdir(mode=0o700)
         self.clock = HostClock(world.scheduler, random.uniform(-1, 1) * MAX_SKEW_SECONDS)
+        self.machine = Machine(self)
         self.member = Member(self.id, self.name, f"192.0.2.{number}:7400", 0)
         """What the node last told the others about itself."""
         self.is_on = self.is_frozen = self.can_run = False

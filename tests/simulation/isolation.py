@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
+import fcntl
 import os
 import pickle
+import shutil
 import signal
 import sys
-import tempfile
 import traceback
 import warnings
+import zlib
 from pathlib import Path
 
-HASH_SEED = "0"
 MEMORY_DIRECTORY = "/dev/shm"
 _PR_SET_PDEATHSIG = 1
 
@@ -23,8 +25,8 @@ class SimulationError(Exception):
 
 def fix_hash_seed():
     """Restart this program with a fixed order of sets of strings, unless it has one."""
-    if os.environ.get("PYTHONHASHSEED") != HASH_SEED:
-        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": HASH_SEED})
+    if sys.flags.hash_randomization:
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
 
 
 class Child:
@@ -48,16 +50,43 @@ class Child:
         os._exit(0)
 
 
-def run_in_child(function):
+@contextlib.contextmanager
+def _directory_of(name):
+    """Yield an empty directory whose path depends only on *name*, since paths are hashed and sent.
+
+    Runs of the same name take turns.
+    """
+    path = Path(MEMORY_DIRECTORY, f"ncs-{os.getuid()}-{zlib.crc32(name.encode()):08x}")
+    while True:
+        path.mkdir(mode=0o700, exist_ok=True)
+        with contextlib.suppress(FileNotFoundError):
+            descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+            status = os.fstat(descriptor)
+            if status.st_uid != os.geteuid():
+                raise PermissionError(f"{path} belongs to another user")
+            if status.st_nlink and not os.listdir(descriptor):
+                break
+            if status.st_nlink:
+                shutil.rmtree(path)  # A killed run has left it.
+            os.close(descriptor)
+    try:
+        yield path
+    finally:
+        shutil.rmtree(path)
+        os.close(descriptor)
+
+
+def run_in_child(function, name):
     """Call *function* with a :class:`Child` after a fork; return what it passes to ``finish``."""
     sys.stdout.flush()
     sys.stderr.flush()
-    with tempfile.TemporaryDirectory(prefix="ncs-", dir=MEMORY_DIRECTORY) as root:
+    with _directory_of(name) as root:
         reader, writer = os.pipe()
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             pid = os.fork()  # Idle threads of earlier tests hold no lock that the child needs.
         if pid == 0:
-            _be_child(function, Child(Path(root), writer))
+            _be_child(function, Child(root, writer))
         os.close(writer)
         try:
             with open(reader, "rb") as pipe:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import logging
+from functools import partial
 from types import SimpleNamespace
 
 import outcome
@@ -13,6 +14,7 @@ import trio
 from novacron.component import NodeState
 from novacron.config.schema import NetworkSettings
 from novacron.errors import NovaCronError
+from novacron.network import Network
 from novacron.network import session as status
 from novacron.network.errors import (
     ConnectError,
@@ -22,7 +24,9 @@ from novacron.network.errors import (
     PeerUnknownError,
     RequestFailedError,
 )
-from novacron.network.members import MAX_SMALL_CLUSTER, Member, Members
+from novacron.network.members import MAX_SMALL_CLUSTER, MEMBERS, Member, Members
+from novacron.network.paths import Path
+from novacron.network.probes import PROBE, find_witnesses, handle_probe
 from novacron.protocol.codes import FEATURE_LZ4
 from novacron.protocol.events import ConnectionLostError, SessionTimeoutError
 from novacron.protocol.session import OVERDUE_PINGS
@@ -91,6 +95,16 @@ class Session(Socket):
         if isinstance(response, Exception):
             raise response
         return response
+
+    async def ping(self, within):
+        answered = trio.Event()
+        self.pipe.send(self.other.pipe.send, answered.set)
+        with trio.move_on_after(within):
+            await answered.wait()
+        return answered.is_set() and not self.closed_why
+
+    def abort(self):
+        self.close("this node closed the session")
 
     def abandoned_requests(self, label):
         return sum(one == label for one in self._abandoned.values())
@@ -187,11 +201,15 @@ class SimulatedNetwork:
         self._handlers = {}
         self._registry = _Registry()
         self.session = self._registry.find
-        self.members = Members(self.host.member, self._registry)
+        self.members = Members(self.host.member, self._registry, self._member_relays)
+        self.paths = self
 
     def listen(self):
         """Accept sessions from now on, and dial the other nodes, as a node dials its seeds."""
         self.is_listening = True
+        self._handlers[PROBE] = partial(handle_probe, self._registry)
+        self._handlers[MEMBERS] = self.members.handle_gossip
+        self.process.start_soon(self.members.run)
         for host in self._world.hosts:
             if host is not self.host:
                 self._learn(host.member)
@@ -273,6 +291,19 @@ class SimulatedNetwork:
         sessions = filter(None, (self.session(host.id) for host in self._world.voters.hosts))
         limit = OVERDUE_PINGS * SETTINGS.ping_interval
         return [one.node_id for one in sessions if one.silent_seconds() < limit]
+
+    def _member_relays(self):
+        return self.witnesses() if self.is_large() and not self.is_witness() else []
+
+    async def find_witnesses(self, node_id):
+        return await find_witnesses(self._registry, self.host.id, node_id)
+
+    remove_member = Network.remove_member
+    _member_file = None
+
+    def to(self, node_id):
+        """Return the one path to a node, as ``Paths`` does."""
+        return [Path("first", "", "", node_id in self._sessions)]
 
     async def wait_for_member(self):
         await trio.lowlevel.checkpoint()

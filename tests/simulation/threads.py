@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextvars
 import sqlite3
+import threading
 import time
+from functools import partial
 
 import outcome
 import trio
@@ -37,6 +39,7 @@ class _Call:
         self._context = contextvars.copy_context()
         self._process = current_process()
         self.raise_cancel = None
+        self.has_waited = False
 
     @property
     def task(self):
@@ -59,9 +62,6 @@ class _Call:
         self._threads.running = self
         try:
             result = outcome.Value(self._context.run(self._pass_gates_and_call))
-        except _Held as held:
-            self._attempt_after(held.event.wait)
-            return
         except Blocked as blocked:
             self._attempt_after(blocked.over)
             return
@@ -79,7 +79,7 @@ class _Call:
         host = current_host()
         for gate in () if host is None else host.thread_gates:
             if (event := gate(self.function, self.args)) is not None and not event.is_set():
-                raise _Held(event)
+                raise _Held(event.wait)
         return self.function(*self.args)
 
     def _attempt_after(self, wait):
@@ -93,9 +93,9 @@ class _Call:
             self._process.start_soon(wait_and_attempt, name="hung thread")
 
 
-class _Held(BaseException):
-    def __init__(self, event):
-        self.event = event
+class _Held(Blocked):
+    def __init__(self, wait):
+        self.over = wait
 
 
 class Threads:
@@ -110,6 +110,7 @@ class Threads:
         trio.from_thread.check_cancelled = self._check_cancelled
         trio.from_thread.run = _refuse("trio.from_thread.run")
         time.sleep = _refuse("time.sleep")
+        threading.Event.wait = lambda event, timeout: self._wait(event, timeout)
         _close_databases_at_exit()
 
     def delay(self):
@@ -128,6 +129,15 @@ class Threads:
             await limiter.acquire_on_behalf_of(call)
         self.scheduler.call_later(self.delay(), call.attempt)
         return await trio.lowlevel.wait_task_rescheduled(call.abort)
+
+    def _wait(self, event, seconds):
+        """Serve a thread that is a loop around ``Event.wait``, by running it anew after each wait."""
+        call = self.running
+        if event.is_set() or call.has_waited:
+            call.has_waited = False
+            return event.is_set()
+        call.has_waited = True
+        raise _Held(partial(self.scheduler.sleep, seconds))
 
     def _check_cancelled(self):
         if self.running.raise_cancel is not None:

@@ -33,7 +33,7 @@ class Trace:
     def record(self, kind, text, **facts):
         """Add an event. The digest covers all of it but the *facts*, which are for programs."""
         process = current_process()
-        text = text.replace(self._root, "")  # The directory differs from run to run.
+        text = text.replace(self._root, "")
         event = Event(self._scheduler.now, process.name if process else "", kind, text, facts)
         self.events.append(event)
         self.mix(f"{event.process} {kind} {text}")

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import pkgutil
 from importlib import import_module
 
 import trio
 
+from novacron import orchestration, vm
+from novacron.orchestration.checks.doctor import versions
 from novacron.pacing import clock
-from tests.orchestration.qemu_host import FEATURES
-from tests.simulation import equipment
+from tests.simulation import equipment, machines
 from tests.simulation.boots import default_configuration
 from tests.simulation.clocks import CallersClock
 from tests.simulation.entropy import Entropy
@@ -42,15 +44,17 @@ def simulate(scenario, *, seed, nodes=3, voters=3, prepare=None, boot=True):
         world = World(child, seed)
         world.scheduler.run(world.run, scenario, nodes, voters, prepare, boot)
 
-    return run_in_child(run)
+    name = getattr(scenario, "func", scenario).__qualname__
+    return run_in_child(run, f"{name} {seed} {nodes}")
 
 
 @functools.cache
 def _load_product():
     """Do once what each child would otherwise repeat."""
     default_configuration()
-    for feature in FEATURES:
-        import_module(feature.__module__.rpartition(".")[0] + ".wiring")
+    for package in (orchestration, vm):
+        for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+            import_module(module.name)
 
 
 class World:
@@ -106,12 +110,14 @@ class World:
         self._entropy.install()
         self.threads.install()
         self.trace.capture_logs()
+        versions.code_fingerprint = lambda directory: ""  # It reads the times of all source files.
         self.patches.enter_context(clock.replaced(CallersClock(self.scheduler)))
         self.hosts += [Host(self, number + 1) for number in range(nodes)]
         self.voters = Voters(self, self.hosts[:voters])
         if prepare is not None:
             prepare(self)
         equipment.equip_world(self)
+        machines.install(self)
         for host in self.hosts:
             equipment.equip_host(host)
             host.power_on()
