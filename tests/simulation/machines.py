@@ -7,6 +7,7 @@ import io
 import os
 import posix
 import socket
+import stat
 
 import psutil
 
@@ -132,6 +133,7 @@ class _FileTimes:
     def __init__(self, world):
         self._scheduler, self._device = world.scheduler, posix.stat(world.root).st_dev
         self._last_ns = 0
+        self._inodes = {}
 
     def simulated(self, function):
         def call(place, **keywords):
@@ -145,6 +147,10 @@ class _FileTimes:
                 posix.utime(place, ns=(time_ns, time_ns), **keywords)
             seconds = time_ns / 1e9
             times = (*[int(seconds)] * 3, *[seconds] * 3, *[time_ns] * 3)
-            return os.stat_result((*found[:7], *times, found.st_blksize, found.st_blocks, 0))
+            inode = found.st_ino
+            if stat.S_ISREG(found.st_mode):  # A stopped VM's replication round is named after it.
+                inode = self._inodes.setdefault(inode, len(self._inodes) + 1)
+            fields = found.st_mode, inode, *found[2:7]
+            return os.stat_result((*fields, *times, found.st_blksize, found.st_blocks, 0))
 
         return call

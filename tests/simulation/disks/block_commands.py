@@ -158,7 +158,7 @@ class BlockCommands(BlockGraph):
         earlier_jobs = set(self.jobs)
         try:
             for action in arguments["actions"]:
-                await CHANGES[action["type"]](self, action["data"])
+                await (QUERIES | CHANGES)[action["type"]](self, action["data"])
         except BlockError:
             for device, node in devices:
                 device.node = node

@@ -68,7 +68,10 @@ def trimmed(block):
 
 
 def load(descriptor, format):
-    data = os.pread(descriptor, posix.fstat(descriptor).st_size, 0)
+    return decode(os.pread(descriptor, posix.fstat(descriptor).st_size, 0), format)
+
+
+def decode(data, format):
     if format == "raw":
         found = (data[at : at + BLOCK_BYTES] for at in range(0, len(data), BLOCK_BYTES))
         blocks = {number: trimmed(one) for number, one in enumerate(found)}

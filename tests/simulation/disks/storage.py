@@ -10,11 +10,13 @@ from unittest import mock
 
 from novacron.dwcp import disk_data
 from novacron.system.mountinfo import Mount as MountLine
+from novacron.vm.backups.restic import Restic
 from novacron.vm.storage import mounts, nbd, qemu_img, registry
 from novacron.vm.storage import pools as product_pools
 from novacron.vm.storage.directory import nfs_mounts
 from novacron.vm.storage.pool import LOCAL
 from tests.simulation.disks import file_calls, tools
+from tests.simulation.disks.backup_target import BackupTarget
 from tests.simulation.disks.block_layer import BlockLayer
 from tests.simulation.disks.fenced_pool import FencedDriver
 from tests.simulation.disks.ledger import Ledger
@@ -36,6 +38,7 @@ class Storage:
         self.current_host, self.spawn = current_host, spawn
         self.ledger = Ledger()
         self.numbers = itertools.count(1)
+        self.backup_target = BackupTarget(self)
         self.tools = []
         self.writers = {}
         """The index of the pools that fence."""
@@ -188,7 +191,9 @@ class Storage:
         yield from self._kernel_files()
         yield mounts, "read_mounts", self._mount_table
         yield qemu_img, "_run_qemu_img_process", partial(tools.run_qemu_img, self)
+        yield qemu_img, "environment", lambda confined: {}
         yield nbd, "serve_file", partial(tools.serve_file, self)
+        yield Restic, "run", self.backup_target.run
         yield product_pools, "kill_orphans", lambda: self.kill_tools(self.current_host())
         yield disk_data, "available", lambda: False  # C would need threads and the wall clock.
         yield FencedDriver, "storage", self

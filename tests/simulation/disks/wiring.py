@@ -60,6 +60,7 @@ def _noting_rounds(ledger, send_round):
 
 async def _send_file(stream, file, data, progress):
     """The product has the kernel send to the stream's socket, which a simulated link lacks."""
+    file.seek(0)
     content = file.read()
     for offset, length in [(0, len(content))] if data is None else data:
         header = b"" if data is None else extents.HEADER.pack(offset, length)
