@@ -1,0 +1,100 @@
+"""Real nodes start, adopt, stop, fail over and migrate VMs that run in the fake QEMU."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+import trio
+
+from novacron.orchestration.frame.requests import OfVm, StopVm
+from novacron.orchestration.migration.requests import MigrateVm
+from tests.orchestration.qemu_host import create, do
+from tests.simulation.world import simulate
+
+
+async def protected_vm(world, host):
+    """Create a VM with fail-over in a shared pool, and wait until every node knows it."""
+    pool = next(iter(world.storage.servers))
+    options = {"pool": pool, "on_node_loss": "restart", "start": True}
+    vm = await host.boot.call(partial(create, host.boot.parts, "db", **options))
+    await trio.sleep(30)
+    assert hosts_running(world) == [host]
+    return vm
+
+
+def hosts_running(world):
+    return [host for host in world.hosts for one in host.qemu.qemus() if one.runs_guest]
+
+
+async def check_writes_go_on(world, vm, host):
+    assert hosts_running(world) == [host]
+    assert sum(len(one.qemu.qemus()) for one in world.hosts) == 1
+    confirmed = world.storage.ledger.confirmed(vm.id)
+    await trio.sleep(10)
+    assert world.storage.ledger.confirmed(vm.id) > confirmed
+    assert not world.storage.ledger.violations
+    assert not [event for event in world.trace.events if event.kind == "exception"]
+
+
+async def migrate(source, destination, vm):
+    parts = source.boot.parts
+    request = MigrateVm(vm=vm.id, to=destination.name)
+    return await source.boot.call(do, parts, parts.migration.migrate, request)
+
+
+def test_a_vm_outlives_its_node_and_is_adopted_stopped_and_started():
+    async def scenario(world):
+        host = world.hosts[0]
+        vm = await protected_vm(world, host)
+        (qemu,) = host.qemu.qemus()
+        host.kill_node()
+        boot = await host.start_node()
+        assert boot.parts.power.state(vm.id).guest.process.pid == qemu.pid
+        await check_writes_go_on(world, vm, host)
+        await boot.call(do, boot.parts, boot.parts.commands.stop, StopVm(vm=vm.id))
+        assert (qemu.exit_status, host.qemu.qemus()) == ("exit 0", [])
+        await boot.call(do, boot.parts, boot.parts.commands.start, OfVm(vm=vm.id))
+        await check_writes_go_on(world, vm, host)
+
+    simulate(scenario, seed=1)
+
+
+@pytest.mark.parametrize("fault", ["power_off", "kill_node", "freeze_node"])
+def test_a_vm_fails_over_and_its_former_qemu_ends(fault):
+    async def scenario(world):
+        host = world.hosts[0]
+        vm = await protected_vm(world, host)
+        getattr(host, fault)()
+        await trio.sleep(120)
+        (taker,) = hosts_running(world)
+        assert taker is not host
+        await check_writes_go_on(world, vm, taker)
+
+    simulate(scenario, seed=2)
+
+
+def test_a_vm_restarts_after_a_crash_of_the_launcher():
+    async def scenario(world):
+        host = world.hosts[0]
+        vm = await protected_vm(world, host)
+        (qemu,) = host.qemu.qemus()
+        host.qemu.launcher.crash()
+        await trio.sleep(30)
+        assert qemu.exit_status == "signal 9"
+        await check_writes_go_on(world, vm, host)
+
+    simulate(scenario, seed=3)
+
+
+def test_a_vm_migrates_live_and_back_with_the_same_trace_each_time():
+    async def scenario(world):
+        one, two, _ = world.hosts
+        vm = await protected_vm(world, one)
+        for source, destination in ((one, two), (two, one)):
+            assert (await migrate(source, destination, vm))["downtime_seconds"] > 0
+            await trio.sleep(5)
+            await check_writes_go_on(world, vm, destination)
+        return world.trace.digest
+
+    assert simulate(scenario, seed=4) == simulate(scenario, seed=4)
