@@ -70,7 +70,7 @@ class _LogHandler(logging.Handler):
         self._trace = trace
 
     def emit(self, record):
-        facts = {"level": record.levelno, "logger": record.name}
+        facts = {"level": record.levelno, "logger": record.name, "vm": vars(record).get("vm")}
         if record.exc_info and record.exc_info[1] is not None:
             error = record.exc_info[1]
             facts |= {"traceback": logging.Formatter().formatException(record.exc_info)}

@@ -200,6 +200,7 @@ class FakeQemu(Program):
     async def qmp_qom_get(self, arguments):
         # The guest has no balloon driver.
         known = {"size": self.memory_bytes, "share": False, "guest-stats": {"last-update": 0}}
+        known["rerror"] = "stop"
         names = ("stat-total-memory", "stat-available-memory", "stat-free-memory")
         known["guest-stats"]["stats"] = dict.fromkeys(names, -1)
         return (known | probes.CPU_PROPERTIES)[arguments["property"]]

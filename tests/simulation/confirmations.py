@@ -1,0 +1,42 @@
+"""An operator who knows that a host is off says so, which must end every wait for that host."""
+
+from __future__ import annotations
+
+import trio
+
+from tests.simulation import facts
+from tests.simulation.calls import REFUSALS, list_vms, run_task
+from tests.simulation.liveness import LIMIT_SECONDS
+
+RETRY_SECONDS = 5.0
+
+
+async def confirm_off(world, workload, off, report):
+    """Recover each VM that is stranded on the host *off*, which must stay off meanwhile."""
+    for vm in workload.vms:
+        if vm.should_run and not vm.has_replica:
+            await _recover(world, workload, vm, off, report)
+
+
+async def _recover(world, workload, vm, off, report):
+    fit = [
+        host for host in world.hosts if facts.is_in_touch(host) and host not in workload.cordoned
+    ]
+    if not fit:
+        return
+    host = world.random("operator").choice(fit)
+    command = f"vm recover {vm.name} --on {host} --node-is-off"
+    deadline = max(world.now, facts.locks_end(off, vm)) + LIMIT_SECONDS
+    while True:
+        try:
+            listed = [entry for entry in await list_vms(host) if entry["id"] == vm.id]
+            if not any(one.get("stranded") and one["node"] == off.name for one in listed):
+                return
+            world.trace.record("operator", command)
+            await run_task(host, "vm.recover", name=vm.id, node_is_off=True)
+            return
+        except REFUSALS as exc:
+            world.trace.record("operator", f"`{command}` has failed: {exc}")
+            if world.now > deadline:
+                report("confirmation", f"{off} is off, but `{command}` keeps failing: {exc}")
+        await trio.sleep(RETRY_SECONDS)

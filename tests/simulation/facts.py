@@ -1,0 +1,54 @@
+"""What is true in the world, whatever the nodes believe. The checks judge by this."""
+
+from __future__ import annotations
+
+import math
+
+
+def qemus_of(world, vm_id):
+    """Return the host and the process of each living QEMU of a VM."""
+    return [
+        (host, qemu) for host in world.hosts for qemu in host.qemu.qemus() if qemu.vm_id == vm_id
+    ]
+
+
+def guest_hosts(world, vm_id):
+    """Return the hosts on which the VM's vCPUs run now."""
+    return [host for host, qemu in qemus_of(world, vm_id) if host.can_run and qemu.runs_guest]
+
+
+def is_awake(host):
+    """Return whether the host's node has booted, and can take steps."""
+    return host.boot is not None and host.boot.is_ready and host.boot.process.can_run
+
+
+def is_in_touch(host):
+    """Return whether the host's node is awake, and can send its heartbeats to a quorum."""
+    return is_awake(host) and host.world.voters.reaches_quorum(host)
+
+
+def has_pool(host, pool):
+    return host.world.storage.is_usable(pool, host.name)
+
+
+def has_record(host, vm_id):
+    return is_awake(host) and vm_id in host.boot.parts.inventory.vms
+
+
+def shown_on(host, vm_id):
+    """Return the VM's entry in the node's own list, or None."""
+    if not has_record(host, vm_id):
+        return None
+    parts = host.boot.parts
+    [entry] = host.boot.process.read(parts.vms.summarize, [parts.inventory.vms[vm_id]])
+    return entry
+
+
+def locks_end(host, vm):
+    """Return when the file server frees the VM's locks that *host* holds and cannot give up."""
+    server = host.world.storage.servers.get(vm.pool)
+    if server is None or server.kind != "locks":
+        return 0.0
+    mount = server.mounts[host.name]
+    has_files = any(vm.id in str(file.path) for file in mount.files)
+    return mount.lease_ends_at if has_files and mount.lease_ends_at < math.inf else 0.0

@@ -1,0 +1,218 @@
+"""A protected VM runs again within 30 seconds of the last wait that the manual allows.
+
+The waits are those of docs/guide/failover-waits.md. Their bounds are written out here, and their
+causes are read from the world, so that neither a constant nor a decision of the product can excuse it.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from tests.simulation import facts
+from tests.simulation.workload import LOCAL
+
+LIMIT_SECONDS = 30.0
+PROGRESS_SECONDS = 2.5
+"""A guest writes about once a second. One that has confirmed no write for this long is down."""
+LEASE_SECONDS = 12.0
+PLANNED_STOP_SECONDS = 602.0
+OVERLOAD_MEMORY_SECONDS = 120.0
+HOST_FAULT_SECONDS = 35.0
+COMMON_FAULT_SECONDS = 180.0
+START_ORDER_SECONDS = 120.0
+KEEP_FAILOVER = {"clone", "backup", "export", "snapshot", "delete_snapshot", "migrate"}
+"""A running VM stays protected during these operations, whatever its node shows meanwhile."""
+
+
+class Wait(NamedTuple):
+    kind: str
+    has_end: bool = True
+    """Whether it ends soon without the end of a fault, and without an operator."""
+
+
+@dataclass
+class _Watched:
+    written: int = 0
+    ran_at: float = 0.0
+    host: object = None
+    """Where its guest has last run."""
+    is_protected: bool = False
+    holder: str = ""
+    """The node with its replica."""
+    wait: Wait | None = None
+    last_wait: str = ""
+    waited_at: float = -math.inf
+
+
+class Liveness:
+    """:meth:`observe` must be called twice a second, and right before each fault."""
+
+    def __init__(self, world, workload, report):
+        self._world, self._workload, self._report = world, workload, report
+        self._watched = {vm: _Watched(ran_at=world.now) for vm in workload.vms}
+        self.faults = []
+        """Those that have begun and not ended."""
+        self.operation = None
+        """The one that is under way."""
+        self.delays = []
+        """For each VM that has run again elsewhere, the seconds after its last wait."""
+        self._in_touch = set(world.hosts)
+        self._silent_at = self._returned_at = self._outage_at = self._overload_at = -math.inf
+        self._stopped_at = {}
+        """When each host's node was stopped cleanly, until it shows a VM as protected again."""
+        self._lacked_at = {}
+        """By host and pool, the beginning and the end of the last time without that pool."""
+        self._booted_at = dict.fromkeys(world.hosts, 0.0)
+
+    def is_down(self, vm):
+        return self._world.now - self._watched[vm].ran_at > PROGRESS_SECONDS
+
+    def ran_at(self, vm):
+        return self._watched[vm].ran_at
+
+    def last_host(self, vm):
+        return self._watched[vm].host
+
+    def is_due(self, vm):
+        """Return whether the VM is down, and must run again without anybody's help."""
+        seen = self._watched[vm]
+        is_owed = vm.should_run and seen.is_protected and self.is_down(vm)
+        return is_owed and (seen.wait is None or seen.wait.has_end)
+
+    def note_clean_stop(self, host):
+        self._stopped_at[host] = self._world.now, host.boot
+
+    def observe(self):
+        self._observe_hosts()
+        for vm, seen in self._watched.items():
+            self._observe_vm(vm, seen)
+
+    def _observe_hosts(self):
+        world, now = self._world, self._world.now
+        in_touch = {host for host in world.hosts if facts.is_in_touch(host)}
+        if self._in_touch - in_touch:
+            self._silent_at = now
+        if in_touch - self._in_touch:
+            self._returned_at = now
+        self._in_touch = in_touch
+        if 2 * len(in_touch) <= len(world.hosts):
+            self._outage_at = now
+        if any(fault.upsets_state or fault.slows_state for fault in self.faults):
+            self._overload_at = now
+        for host in world.hosts:
+            if host.boot is None or not host.boot.is_ready:
+                self._booted_at[host] = now
+            for pool in world.storage.servers:
+                if host.is_on and not facts.has_pool(host, pool):
+                    since, until = self._lacked_at.get((host, pool), (now, now))
+                    self._lacked_at[host, pool] = since if now - until < 1 else now, now
+
+    def _observe_vm(self, vm, seen):
+        now, written = self._world.now, self._world.storage.ledger.confirmed(vm.id)
+        hosts = facts.guest_hosts(self._world, vm.id)
+        if written != seen.written and hosts:
+            if self.is_down(vm) and seen.is_protected and vm.should_run and seen.host not in hosts:
+                self.delays.append(now - max(seen.ran_at, seen.waited_at))
+            seen.written, seen.ran_at, seen.host, seen.wait = written, now, hosts[0], None
+        if not self.is_down(vm):
+            self._read_protection(vm, seen)
+        elif not vm.should_run:
+            seen.is_protected = False
+        elif seen.is_protected:
+            self._judge(vm, seen)
+
+    def _read_protection(self, vm, seen):
+        """Only a node that is in touch counts. The others show what that node has last told them."""
+        if not vm.fails_over or seen.host not in self._in_touch:
+            return
+        if (shown := facts.shown_on(seen.host, vm.id)) is None:
+            return
+        operation = self.operation
+        is_kept = operation and operation.vm is vm and operation.kind in KEEP_FAILOVER
+        if not shown["exposed"]:
+            seen.is_protected = True
+            if self._stopped_at.get(seen.host, (0, None))[1] is not seen.host.boot:
+                self._stopped_at.pop(seen.host, None)
+        elif not is_kept or (vm.has_replica and operation.kind == "migrate"):
+            seen.is_protected = False
+        seen.holder = (shown["replica"] or {}).get("node")
+
+    def _judge(self, vm, seen):
+        now = self._world.now
+        if wait := self._find_wait(vm, seen):
+            seen.waited_at, seen.last_wait = now, wait.kind
+        seen.wait = wait
+        if now - max(seen.ran_at, seen.waited_at) > LIMIT_SECONDS:
+            since = f"{vm.name} was shown as protected, but is down for {now - seen.ran_at:.0f} s"
+            waited = f"its last wait ({seen.last_wait}) ended {now - seen.waited_at:.0f} s ago"
+            why = waited if seen.waited_at > seen.ran_at else "it has nothing to wait for"
+            self._report("liveness", f"{since}, and {why}", vm)
+
+    def _find_wait(self, vm, seen):
+        """Those without an end come first."""
+        world, now = self._world, self._world.now
+        if not world.voters.has_quorum():
+            return Wait("quorum", has_end=False)
+        if any(fault.upsets_state for fault in self.faults):
+            return Wait("quorum")
+        if self._outage_at == now:
+            return Wait("silent_nodes", has_end=False)
+        if not any(self._is_fit(host, vm, seen) for host in self._in_touch):
+            return Wait("no fit host", has_end=False)
+        if any(now < at + PLANNED_STOP_SECONDS for at, _ in self._stops_of_holders(vm, seen)):
+            return Wait("planned_stop", has_end=False)
+        if wait := self._wait_for_host_fault(vm, seen):
+            return wait
+        if vm.after is not None and self._awaits(vm.after, seen):
+            return Wait("start_order")
+        if now < self._silent_at + LEASE_SECONDS:
+            return Wait("lease")
+        if self._awaits_returning_nodes(seen):
+            return Wait("returning_nodes")
+        if any(now < facts.locks_end(host, vm) for host in world.hosts):
+            return Wait("locks")
+        return None
+
+    def _is_fit(self, host, vm, seen):
+        if not facts.has_pool(host, vm.pool) or not facts.has_pool(host, LOCAL):
+            return False
+        if vm.has_replica:
+            return host is seen.host or host.name == seen.holder
+        return host is seen.host or host not in self._workload.cordoned
+
+    def _stops_of_holders(self, vm, seen):
+        """A node may have stopped with the VM before its guest has run there."""
+        found = self._stopped_at.items()
+        return [stop for host, stop in found if host is seen.host or host not in self._in_touch]
+
+    def _wait_for_host_fault(self, vm, seen):
+        """The node that has the VM keeps its heartbeat, but lacks the pool."""
+        now = self._world.now
+        for host in self._in_touch:
+            if not facts.has_record(host, vm.id) or facts.has_pool(host, vm.pool):
+                continue
+            if vm.pool == LOCAL:
+                return Wait("no fit host", has_end=False)
+            since, _ = self._lacked_at[host, vm.pool]
+            others = (end for (one, pool), (_, end) in self._lacked_at.items() if one is not host)
+            doubt_at = max([self._booted_at[host], *others])
+            if now < doubt_at + COMMON_FAULT_SECONDS + HOST_FAULT_SECONDS:
+                return Wait("host_fault", has_end=False)
+            if now < max(since, self._returned_at) + HOST_FAULT_SECONDS:
+                return Wait("host_fault")
+            if host.boot.parts.tasks.busy(vm.id):
+                return Wait("task", has_end=False)
+        return None
+
+    def _awaits(self, other, seen):
+        is_coming = other.should_run is not False and self.is_down(other)
+        return is_coming and self._world.now < seen.ran_at + LEASE_SECONDS + START_ORDER_SECONDS
+
+    def _awaits_returning_nodes(self, seen):
+        now, nodes = self._world.now, len(self._world.hosts)
+        if now > max(seen.ran_at, self._outage_at) + min(max(nodes**2, 20), 600):
+            return False
+        is_overloaded = now < self._overload_at + OVERLOAD_MEMORY_SECONDS
+        return is_overloaded or now < self._returned_at + min(nodes, 60)

@@ -1,0 +1,27 @@
+"""Faults for ``--plant`` to put into the product, each of which a check must find."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from tests.model.cluster import plants as of_model
+
+
+class Plant(NamedTuple):
+    put: Callable[[], None]
+    checks: tuple[str, ...]
+    """One of these must report it."""
+    only: tuple[str, ...]
+    """The faults and operations that find it soonest."""
+
+
+PLANTS = {
+    plant.put.__name__: plant
+    for plant in (
+        Plant(of_model.no_watchdog, ("two writers",), ("isolate",)),
+        Plant(of_model.empty_rounds, ("lost write",), ("power_cut",)),
+        Plant(of_model.vms_stay_cut_off, ("liveness",), ("hung_pool",)),
+        Plant(of_model.no_recovery_time, ("needless restart",), ("hung_server",)),
+    )
+}

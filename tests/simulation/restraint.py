@@ -1,0 +1,64 @@
+"""What fail-over must not do: freeze or restart a VM without need, or start it out of order."""
+
+from __future__ import annotations
+
+from tests.simulation import facts
+from tests.simulation.liveness import START_ORDER_SECONDS
+
+FROZEN_SECONDS = 15.0
+"""More than a lease: a node that is in touch for this long has renewed it, or has ended the QEMU."""
+
+
+class Restraint:
+    def __init__(self, world, workload, liveness, report):
+        self._world, self._liveness, self._report = world, liveness, report
+        self._vms = {vm.id: vm for vm in workload.vms}
+        self._frozen_since = {}
+        self._taken_at = {}
+        """The time of each VM's last fail-over, as its node shows it."""
+        self._began_at = {}
+        """When a QEMU last began to run each VM's guest."""
+        self.may_restart = False
+        """Whether a fault of this round is a reason for a fail-over."""
+        world.trace.listeners.append(self._on_event)
+
+    def observe(self):
+        world, before = self._world, self._frozen_since
+        is_calm = not any(one.upsets_state or one.slows_state for one in self._liveness.faults)
+        self._frozen_since = {
+            qemu: before.get(qemu, world.now)
+            for host in (world.hosts if is_calm else ())
+            for qemu in host.qemu.qemus()
+            if qemu.is_stopped and facts.is_in_touch(host)
+            if all(facts.has_pool(host, pool) for pool in world.storage.servers)
+        }
+        for qemu, since in self._frozen_since.items():
+            if world.now - since > FROZEN_SECONDS:
+                what = f"the QEMU of {qemu.name} on {qemu.host} stays frozen"
+                self._report("needless freeze", f"{what}, although its node has quorum and pools")
+
+    def _on_event(self, event):
+        if event.kind != "qemu" or not event.text.endswith("runs its guest"):
+            return
+        vm, host = self._vms.get(event.facts["vm"]), self._world.host(event.facts["host"])
+        if vm is None:
+            return
+        self._began_at[vm] = event.time
+        taken_at = (facts.shown_on(host, vm.id) or {}).get("taken_at")
+        if taken_at and taken_at != self._taken_at.get(vm):
+            self._taken_at[vm] = taken_at
+            self._check_failover(vm, host)
+
+    def _check_failover(self, vm, host):
+        if not vm.should_run or not self._liveness.is_down(vm):
+            return
+        if not self.may_restart:
+            what = f"{vm.name} has restarted on {host}"
+            self._report("needless restart", f"{what}, although no fault was that host's alone")
+        other, ran_at = vm.after, self._liveness.ran_at(vm)
+        if other is None or not other.should_run or not self._liveness.is_down(other):
+            return
+        has_begun = self._began_at.get(other, 0.0) > ran_at
+        is_lost_with_it = self._liveness.last_host(other) is self._liveness.last_host(vm)
+        if is_lost_with_it and not has_begun and self._world.now < ran_at + START_ORDER_SECONDS:
+            self._report("start order", f"{vm.name} runs on {host} before {other.name} has started")
