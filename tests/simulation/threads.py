@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextvars
 import sqlite3
+import subprocess
 import threading
 import time
 from functools import partial
@@ -110,6 +111,7 @@ class Threads:
         trio.from_thread.check_cancelled = self._check_cancelled
         trio.from_thread.run = _refuse("trio.from_thread.run")
         time.sleep = _refuse("time.sleep")
+        subprocess.Popen.__init__ = _refuse("A real process")
         threading.Event.wait = lambda event, timeout: self._wait(event, timeout)
         _close_databases_at_exit()
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
+from novacron.data_directory import DataDirectory
+from novacron.environment.identity import encode_identity
 from novacron.orchestration.availability.replication import service as replication
 from novacron.vm.storage import killed_writers
 from novacron.vm.storage.directory import image_locks
@@ -37,6 +39,8 @@ def equip_world(world):
 
 def equip_host(host):
     storage = host.world.storage
+    # Its id marks a node's unfinished files in a shared pool.
+    DataDirectory(host.root).identity.write_bytes(encode_identity(host.id, 0.0))
     storage.add_host(host.name, host.root)
     host.on_power_off.append(partial(storage.power_off, host.name))
     host.on_power_on.append(partial(storage.power_on, host.name))
