@@ -256,6 +256,8 @@ class Scheduler(trio.abc.Instrument):
         _run._r = self
         self._poll = _run.TheIOManager.get_events
         _run.TheIOManager.get_events = lambda _, timeout: self._advance(timeout)
+        # At its rate of 0 the clock would still read the real one, for each cancel scope.
+        MockClock.current_time = lambda clock: clock._virtual_base
         _give_each_process_its_run_vars()
         gc.disable()
         gc.freeze()

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import os
 import random
 import secrets
+import socket
+import subprocess
+import threading
 import uuid
 
 import pytest
@@ -224,6 +228,44 @@ def test_the_seed_decides_all_that_is_random():
     first, again, other = run(scenario, 1), run(scenario, 1), run(scenario, 2)
     assert first == again
     assert all(one != two for one, two in zip(first, other, strict=True))
+
+
+def test_the_sockets_of_a_killed_process_are_closed():
+    async def scenario(world):
+        path = str(world.root / "server")
+        listener = trio.socket.socket(trio.socket.AF_UNIX)
+        await listener.bind(path)
+        listener.listen()
+
+        async def hold():
+            async with await trio.open_unix_socket(path):
+                await trio.sleep_forever()
+
+        client = world.hosts[0].spawn("client", hold)
+        accepted, _ = await listener.accept()
+        world.scheduler.call_later(5, client.kill)
+        with trio.fail_after(10):
+            return await accepted.recv(1), round(world.now)
+
+    assert run(scenario) == (b"", 5)
+
+
+@pytest.mark.parametrize(
+    ("escape", "what"),
+    [
+        (lambda: subprocess.run(["true"]), "a real process"),
+        (lambda: threading.Thread(target=int).start(), "a real thread"),
+        (lambda: os.kill(os.getpid(), 0), "a real signal"),
+        (socket.socket, "a real network socket"),
+    ],
+)
+def test_a_reach_for_the_real_host_ends_the_run_even_if_errors_are_ignored(escape, what):
+    async def scenario(world):
+        with contextlib.suppress(Exception):
+            escape()
+
+    with pytest.raises(SimulationError, match=f"{what} is not simulated"):
+        run(scenario)
 
 
 async def crash():

@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 import trio
 
+from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.errors import StateError, StateUnknownError
 from novacron.cluster.state.store import Expect, Put
 from tests.contracts.check_state import CASES
@@ -111,11 +112,12 @@ def test_a_late_commit_lands_after_its_writer_has_given_up_and_died():
 def test_one_slow_follower_delays_no_commit_but_two_do():
     async def scenario(world):
         leader, seconds = world.voters.leader, []
-        assert await put(leader, "earlier")
+        store = StateClient("test", lambda: [world.voters.engines[leader]])
+        await store.put("earlier", b"")
         for follower in (host for host in world.hosts if host is not leader):
             world.voters.slow(follower, 0.3)
             began = world.now
-            assert await put(leader, "key")
+            await store.put("key", b"")
             seconds.append(world.now - began)
         return seconds
 

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import contextvars
 import sqlite3
-import subprocess
 import threading
-import time
 from functools import partial
 
 import outcome
@@ -109,9 +107,6 @@ class Threads:
         trio.to_thread.run_sync = trio._path.run_sync = self.run_sync
         trio.from_thread.run_sync = lambda function, *args, trio_token=None: function(*args)
         trio.from_thread.check_cancelled = self._check_cancelled
-        trio.from_thread.run = _refuse("trio.from_thread.run")
-        time.sleep = _refuse("time.sleep")
-        subprocess.Popen.__init__ = _refuse("A real process")
         threading.Event.wait = lambda event, timeout: self._wait(event, timeout)
         _close_databases_at_exit()
 
@@ -144,15 +139,6 @@ class Threads:
     def _check_cancelled(self):
         if self.running.raise_cancel is not None:
             self.running.raise_cancel()
-
-
-def _refuse(name):
-    def refuse(*args, **keywords):
-        raise NotImplementedError(
-            f"{name} would block the simulation; put its caller behind a seam"
-        )
-
-    return refuse
 
 
 def _close_databases_at_exit():

@@ -9,10 +9,10 @@ from importlib import import_module
 
 import trio
 
-from novacron import orchestration, vm
+from novacron import orchestration, placement, vm
 from novacron.orchestration.checks.doctor import versions
 from novacron.pacing import clock
-from tests.simulation import equipment, machines
+from tests.simulation import equipment, machines, seal
 from tests.simulation.boots import default_configuration
 from tests.simulation.clocks import CallersClock
 from tests.simulation.entropy import Entropy
@@ -52,7 +52,7 @@ def simulate(scenario, *, seed, nodes=3, voters=3, prepare=None, boot=True):
 def _load_product():
     """Do once what each child would otherwise repeat."""
     default_configuration()
-    for package in (orchestration, vm):
+    for package in (orchestration, placement, vm):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             import_module(module.name)
 
@@ -109,6 +109,7 @@ class World:
     async def run(self, scenario, nodes, voters, prepare, boot):
         self._entropy.install()
         self.threads.install()
+        seal.install(self.fail)
         self.trace.capture_logs()
         versions.code_fingerprint = lambda directory: ""  # It reads the times of all source files.
         self.patches.enter_context(clock.replaced(CallersClock(self.scheduler)))
