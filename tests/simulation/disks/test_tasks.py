@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import posix
 from functools import partial
 
 import pytest
@@ -11,8 +12,15 @@ import trio
 from novacron.orchestration.backups.requests import CreateBackup
 from novacron.orchestration.frame.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.storage.requests import CloneVm, DeleteSnapshot, TakeSnapshot
+from novacron.orchestration.storage.requests import (
+    CloneVm,
+    DeleteSnapshot,
+    RestoreSnapshot,
+    TakeSnapshot,
+)
 from novacron.units import MIB
+from novacron.vm import pool_access
+from novacron.vm.storage import replica_files
 from novacron.vm.storage.volumes import directory_of
 from tests.orchestration.qemu_host import create, do
 from tests.simulation.disks import copies
@@ -49,8 +57,8 @@ class Subject:
         await trio.sleep(5)
         return result
 
-    async def snapshot(self, name):
-        await self.do(self.parts.snapshots.create, TakeSnapshot, name=name, memory=False)
+    async def snapshot(self, name, *, memory=False):
+        await self.do(self.parts.snapshots.create, TakeSnapshot, name=name, memory=memory)
 
     async def delete_snapshot(self, name):
         await self.do(self.parts.snapshots.delete, DeleteSnapshot, snapshot=name)
@@ -82,8 +90,8 @@ class Subject:
         assert [event for event in self.world.trace.events if event.kind == "exception"] == []
 
 
-def has_event(world, text):
-    return any(text in event.text for event in world.trace.events)
+def use_nfs_3(world):
+    world.shared_pools = {"team": "plain"}
 
 
 @pytest.mark.parametrize("pool", ["nfs", "ceph", "local"])
@@ -107,6 +115,22 @@ def test_snapshots_are_merged_in_any_order_while_the_vm_runs_or_not(pool):
         assert not directory.exists()
 
     simulate(scenario, seed=1)
+
+
+@pytest.mark.parametrize("memory", [True, False])
+def test_a_restore_returns_to_the_writes_of_its_snapshot(memory):
+    async def scenario(world):
+        vm = await Subject(world).create("nfs", on_node_loss="restart")
+        at_least = vm.confirmed
+        await vm.snapshot("a", memory=memory)
+        await trio.sleep(100)
+        before = vm.confirmed
+        vm.ledger.allow_rollback(vm.id)
+        await vm.do(vm.parts.snapshots.restore, RestoreSnapshot, snapshot="a")
+        await vm.check_running()
+        assert at_least < vm.confirmed < before
+
+    simulate(scenario, seed=8)
 
 
 @pytest.mark.parametrize("is_running", [True, False])
@@ -147,6 +171,21 @@ def test_a_vm_fails_over_to_the_last_round_of_its_replica():
         return world.trace.digest
 
     assert simulate(scenario, seed=3) == simulate(scenario, seed=3)
+
+
+def test_a_replica_that_drops_a_confirmed_round_is_seen():
+    async def drop_round(pools, pool, file):
+        """Takes the place of the commit of a later round."""
+
+    async def scenario(world):
+        replica_files._commit = drop_round
+        vm = await Subject(world).create("local", on_node_loss="restart", replicate_seconds=10)
+        await trio.sleep(35)
+        vm.host.power_off()
+        await trio.sleep(60)
+        return vm.ledger.violations
+
+    assert "the replica has write" in simulate(scenario, seed=3)[0]
 
 
 def test_local_disks_migrate_with_their_snapshots_and_bitmaps():
@@ -193,9 +232,15 @@ def test_a_pool_with_a_fence_rejects_the_late_write_of_a_host_that_was_cut_off(p
     simulate(scenario, seed=5)
 
 
-def test_a_pool_without_a_fence_lets_a_late_write_land():
+def skip_the_lock_out(world):
+    world.shared_pools = {"team": "fenced"}
+    pool_access.fencing_drivers = lambda pools, vm: []
+
+
+@pytest.mark.parametrize("prepare", [use_nfs_3, skip_the_lock_out])
+def test_a_late_write_lands_without_a_fence(prepare):
     async def scenario(world):
-        vm = await Subject(world).create("nfs", on_node_loss="restart")
+        vm = await Subject(world).create("team", on_node_loss="restart")
         world.storage.hang(host=vm.host.name)
         world.links.isolate(vm.host)
         await trio.sleep(120)
@@ -203,10 +248,25 @@ def test_a_pool_without_a_fence_lets_a_late_write_land():
         world.storage.heal()
         return vm.ledger.violations
 
-    def prepare(world):
-        world.shared_pools = {"nfs": "plain"}
-
     assert "two writers" in simulate(scenario, seed=6, prepare=prepare)[0]
+
+
+def test_a_pool_without_a_fence_gets_a_copy_after_a_surrender_which_a_late_write_misses():
+    async def scenario(world):
+        vm = await Subject(world).create("team", on_node_loss="restart")
+        first, [qemu] = vm.host, vm.host.qemu.qemus()
+        [file] = [node.file for node in qemu.disks.nodes.values()]
+        world.storage.hang(host=first.name)
+        await trio.sleep(180)
+        await vm.check_running()
+        assert vm.host is not first
+        assert qemu.disks.has_requests
+        assert posix.stat(file.path).st_ino != file.inode
+        world.storage.heal()
+        await trio.sleep(30)
+        await vm.check_running()
+
+    simulate(scenario, seed=9, prepare=use_nfs_3)
 
 
 @pytest.mark.parametrize(("fault", "remedy"), [("hang", "heal"), ("fill", "empty")])

@@ -7,9 +7,11 @@ from functools import partial
 from novacron.data_directory import DataDirectory
 from novacron.environment.identity import encode_identity
 from novacron.orchestration.availability.replication import service as replication
+from novacron.vm.live import memory_file
 from novacron.vm.storage import killed_writers
 from novacron.vm.storage.directory import image_locks
 from novacron.vm.storage.images import extents, file_streams
+from tests.simulation.disks import saved_memory
 from tests.simulation.disks.storage import Storage
 from tests.simulation.scheduler import current_host, current_process
 
@@ -34,6 +36,7 @@ def equip_world(world):
     storage.ledger.on_violation = partial(world.trace.record, "violation")
     replication.send_round = _noting_rounds(storage.ledger, replication.send_round)
     file_streams.send = _send_file
+    memory_file.copying = partial(saved_memory.copying, storage)
     killed_writers.vm_ids, image_locks._overdue = _SetOfProcess(), _SetOfProcess()
 
 
