@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Collection
 from typing import Final
@@ -24,7 +25,7 @@ EXTENSION_SECONDS: Final = 60.0
 """How long a node asks for that lease once a voter's shutdown is about to end the quorum. It is
 longer than that voter's stop; if the quorum outlasts it, short leases resume."""
 MAX_POLL_GAP_SECONDS: Final = 2 * HEARTBEAT_SECONDS
-"""A longer gap between polls of a heartbeat invalidates the observation."""
+"""A longer time between two readings of the clock may be a jump of it, and does not count."""
 LATE_SECONDS: Final = HEARTBEAT_SECONDS + 1.0
 """A poll reads only the heartbeats that are older. It is less than what makes a node suspect."""
 
@@ -64,35 +65,49 @@ class HeartbeatMonitor:
     def __init__(self) -> None:
         self._counter: object = None
         self._since = 0.0
+        self._since_stall = 0.0
+        """The same, or the end of the first stall of the voters, in which no node could renew."""
         self._polled_at: float | None = None
 
-    def observe(self, now: float, counter: object, since: float | None = None) -> None:
+    def observe(
+        self, now: float, counter: object, since: float | None = None, *, is_timed: bool = False
+    ) -> None:
         """Record a linearizable read of the heartbeat *counter* that completed at *now*.
 
-        A gap between polls restarts the count, since the counter or the clock may have moved.
+        A gap between polls restarts the count, since the clock may have jumped. But if the gap
+        *is_timed* by frequent readings of the clock and no longer than a lease, the voters have
+        stalled. That only grants the node another short lease, and only once, or slow voters would
+        restart the count for ever.
+
         *since* is an earlier time at which a new counter is known to have had this value.
         """
-        broken = self._polled_at is None or now - self._polled_at > MAX_POLL_GAP_SECONDS
-        if broken or counter != self._counter:
-            self._counter, self._since = counter, now if since is None else since
+        gap = math.inf if self._polled_at is None else now - self._polled_at
+        if counter != self._counter or gap > (LEASE_SECONDS if is_timed else MAX_POLL_GAP_SECONDS):
+            self._counter = counter
+            self._since = self._since_stall = now if since is None else since
+        elif gap > MAX_POLL_GAP_SECONDS and self._since_stall == self._since:
+            self._since_stall = now
         self._polled_at = now
 
     def silent_seconds(self, now: float) -> float:
-        """Return how long the heartbeat counter is known to have been unchanged."""
+        """Return how long the node is known to have been silent although it could have renewed."""
         if self._polled_at is None or now - self._polled_at > MAX_POLL_GAP_SECONDS:
             return 0.0
-        return self._polled_at - self._since
+        return self._polled_at - self._since_stall
 
     def is_expired(self, now: float, lease_seconds: float = LEASE_SECONDS) -> bool:
         """Return whether the node's lease has expired, including the takeover margin.
 
         The takeover commit must still check that the node has not renewed since the last poll.
         """
-        return self.silent_seconds(now) >= lease_seconds + TAKEOVER_MARGIN_SECONDS
+        if self._polled_at is None or now - self._polled_at > MAX_POLL_GAP_SECONDS:
+            return False
+        return self._polled_at >= self.takeover_time(lease_seconds)
 
     def takeover_time(self, lease_seconds: float) -> float:
         """Return the earliest time at which a poll can find the lease expired."""
-        return self._since + lease_seconds + TAKEOVER_MARGIN_SECONDS
+        end = max(self._since + lease_seconds, self._since_stall + LEASE_SECONDS)
+        return end + TAKEOVER_MARGIN_SECONDS
 
     def is_suspect(self, now: float) -> bool:
         """Return whether the node has missed a heartbeat, though its lease may still be valid."""

@@ -20,7 +20,7 @@ from novacron.cluster.fence.core import (
     fenceable_nodes,
 )
 from novacron.cluster.fence.late_returns import LateReturns
-from novacron.cluster.fence.stragglers import Stragglers
+from novacron.cluster.fence.stragglers import Stragglers, max_wait_seconds
 from novacron.cluster.state.store import HEARTBEAT_PREFIX as HEARTBEAT_PREFIX
 from novacron.cluster.state.store import Entry, Expect, Listing, Put, Revision, StateStore
 from novacron.pacing import clock, cluster_size
@@ -46,8 +46,8 @@ class Heartbeat:
     """Renews this node's lease by incrementing its counter in the cluster state.
 
     Args:
-      fenced: Called when this node finds itself fenced, before it gets a new lease. Must stop
-        everything that other nodes may have taken over.
+      fenced: Called when this node finds itself fenced, or was silent under a long lease, before it
+        gets a new lease. Must stop everything that other nodes may have taken over.
       prefix: Of the key; leases with different prefixes are independent.
     """
 
@@ -71,6 +71,16 @@ class Heartbeat:
         self._inherited_seconds = LEASE_SECONDS
         """The longest lease that the watchdog may hold, as from a previous run. It is advertised until
         the watchdog has a new deadline, since the node may fail between a heartbeat and that update."""
+        self._stored_seconds = LEASE_SECONDS
+        """The longest lease that the last confirmed heartbeat, or any since, has stated."""
+        self._may_be_overruled = False
+        """Whether this node was silent under a long lease, from which ``vm recover`` takes VMs
+        without a fence. No lease is renewed until *fenced* has been called."""
+
+    @property
+    def announces_former_lease(self) -> bool:
+        """Whether other nodes would still wait for a long lease that this node no longer asks for."""
+        return self._stored_seconds > LEASE_SECONDS and not self.lease.is_long
 
     def mark_watchdog_updated(self) -> None:
         """Record that the watchdog now enforces the current :attr:`lease`."""
@@ -82,7 +92,7 @@ class Heartbeat:
 
     async def send(self, lease_seconds: float = LEASE_SECONDS) -> None:
         """Send one heartbeat to renew the lease; on StateError the outcome is unknown."""
-        if await self._commit_if_in_step(lease_seconds):
+        if await self._commit_if_in_step(lease_seconds, may_resume=True):
             return
         for _ in range(CATCH_UP_ATTEMPTS):
             # The key was changed by another node, a previous run or an unacknowledged heartbeat.
@@ -91,7 +101,7 @@ class Heartbeat:
                 logger.warning("this node was fenced; other nodes may have taken over its VMs")
                 self.lease.end()
                 self._fenced()
-            if await self._commit_after(entry, lease_seconds):
+            if await self._commit_after(entry, lease_seconds, may_resume=True):
                 return
 
     async def prolong(self, lease_seconds: float = LEASE_SECONDS) -> None:
@@ -99,42 +109,56 @@ class Heartbeat:
 
         So no takeover lies between the last :meth:`send` and a lease that this one renews.
         """
-        if not await self._commit_if_in_step(lease_seconds):
+        if not await self._commit_if_in_step(lease_seconds, may_resume=False):
             entry = await self._store.get(self._key, within=CATCH_UP_SECONDS)
             if entry is not None and entry.value != FENCED:
-                await self._commit_after(entry, lease_seconds)
+                await self._commit_after(entry, lease_seconds, may_resume=False)
 
-    async def _commit_if_in_step(self, lease_seconds: float) -> bool:
+    async def _commit_if_in_step(self, lease_seconds: float, *, may_resume: bool) -> bool:
         """Skip a commit that would probably conflict.
 
         After a lost response that takes two round trips. At slow voters it would time out again
         and again, and this node alone would fall silent and lose its VMs.
         """
         return self._is_in_step and await self._commit_next_heartbeat(
-            lease_seconds, HEARTBEAT_SECONDS
+            lease_seconds, HEARTBEAT_SECONDS, may_resume=may_resume
         )
 
-    async def _commit_after(self, entry: Entry | None, lease_seconds: float) -> bool:
+    async def _commit_after(
+        self, entry: Entry | None, lease_seconds: float, *, may_resume: bool
+    ) -> bool:
         self._last = None if entry is None else entry.revision
         self._inherited_seconds = (
             LEASE_SECONDS if entry is None else parse_lease_seconds(entry.value)
         )
-        return await self._commit_next_heartbeat(lease_seconds, CATCH_UP_SECONDS)
+        return await self._commit_next_heartbeat(
+            lease_seconds, CATCH_UP_SECONDS, may_resume=may_resume
+        )
 
-    async def _commit_next_heartbeat(self, lease_seconds: float, within: float) -> bool:
+    async def _commit_next_heartbeat(
+        self, lease_seconds: float, within: float, *, may_resume: bool
+    ) -> bool:
         self._is_in_step = False
         sent_at = self._now()
         self._count += 1
         advertised = self._inherited_seconds = max(lease_seconds, self._inherited_seconds)
         value = str(self._count) if advertised == LEASE_SECONDS else f"{self._count} {advertised:g}"
         changes = [Put(self._key, value.encode())]
+        self._stored_seconds = max(advertised, self._stored_seconds)
         revision = await self._store.commit([self.unchanged()], changes, within=within)
         if revision is None:
             return False
         self._last, self._is_in_step = revision, True
         # Again: the watchdog of an earlier, shorter heartbeat may have been marked meanwhile.
         self._inherited_seconds = max(lease_seconds, self._inherited_seconds)
-        self.lease.renew(sent_at, lease_seconds)
+        if self._stored_seconds > LEASE_SECONDS and self.lease.short_seconds_left(self._now()) <= 0:
+            self._may_be_overruled = True
+        self._stored_seconds = advertised
+        if self._may_be_overruled and may_resume:
+            self._may_be_overruled = False
+            self._fenced()
+        if not self._may_be_overruled:
+            self.lease.renew(sent_at, lease_seconds)
         return True
 
 
@@ -170,6 +194,9 @@ class FailureDetector:
         self._has_logged_wait = False
         self._polling_since = math.inf
         """When the first poll after the last successful one began."""
+        self._clock_read_at = -math.inf
+        self._is_timed = False
+        """Whether the clock has made no large step since the last successful poll."""
         self.epoch = 0
         """Of the cluster state, as of the last poll."""
         self._absent: dict[str, tuple[bytes, bool]] = {}
@@ -179,12 +206,18 @@ class FailureDetector:
         """Record that the state has reached *revision*, which dates heartbeats more exactly."""
         self._revisions.note(self._now(), revision)
 
+    def _read_clock(self) -> float:
+        now = self._now()
+        self._is_timed &= now - self._clock_read_at <= MAX_POLL_GAP_SECONDS
+        self._clock_read_at = now
+        return now
+
     async def poll(self) -> None:
         """Read the late heartbeats, and all if a node's fate depends on them. Raises StateError.
 
         Under load some heartbeats are always a little late, and that must not add to the load.
         """
-        began = self._now()
+        began = self._read_clock()
         self._polling_since = min(self._polling_since, began)
         late = self._revisions.late_revision(began)
         silent = self._silent_heartbeats(began)
@@ -195,7 +228,7 @@ class FailureDetector:
                 HEARTBEAT_PREFIX, since, within=HEARTBEAT_SECONDS
             )
             # After a slow read, a node may be suspect that was not yet late.
-            now = self._now()
+            now = self._read_clock()
             is_timely = now - began < MAX_POLL_GAP_SECONDS - LATE_SECONDS
             has_gap = self._revisions.late_revision(now) is None
             # A silent node that is missing has been fenced, or has returned.
@@ -234,7 +267,7 @@ class FailureDetector:
         return len(self._keys)
 
     def _observe(self, listing: Listing) -> None:
-        now = self._now()
+        now = self._read_clock()
         self.epoch = listing.revision.epoch
         self._revisions.note_poll(now, listing.revision)
         late = self._revisions.late_revision(now)
@@ -246,7 +279,8 @@ class FailureDetector:
         self._monitors = {key: self._monitors.get(key, HeartbeatMonitor()) for key in self._beats}
         for key, entry in self._beats.items():
             since = self._revisions.known_since(entry.revision)
-            self._monitors[key].observe(now, entry.revision, since)
+            self._monitors[key].observe(now, entry.revision, since, is_timed=self._is_timed)
+        self._is_timed = True
         revisions = {key: entry.revision for key, entry in self._beats.items()}
         fenced = {key for key, entry in self._beats.items() if entry.value == FENCED}
         if now - self._polling_since >= HEARTBEAT_SECONDS:
@@ -275,7 +309,8 @@ class FailureDetector:
         elif not self._has_logged_wait and (awaited := self.awaited_nodes()):
             self._has_logged_wait = True
             logger.warning(
-                "fail-over waits up to ten minutes while nodes return from an outage or overload",
+                "fail-over waits up to %g s while nodes return from an outage or overload",
+                max_wait_seconds(self.node_count),
                 extra={"silent_nodes": len(awaited)},
             )
 
@@ -310,6 +345,21 @@ class FailureDetector:
         seconds = parse_lease_seconds(entry.value)
         left = self._monitors[key].takeover_time(seconds) - self._now()
         return LeaseWait(max(0.0, left), is_long=seconds > LEASE_SECONDS)
+
+    def awaited_seconds_left(self, node: str) -> float:
+        """Return for how long one of the :meth:`awaited_nodes` is still spared at most."""
+        return self._stragglers.seconds_left(HEARTBEAT_PREFIX + node, self._now())
+
+    def silent_heartbeat(self, node: str) -> Expect | None:
+        """Return a condition that the next heartbeat of *node* makes false, once it is silent.
+
+        A node is silent when a short lease would have expired. It then starts no VM and changes no
+        owner, but under a long lease its VMs may still run.
+        """
+        key = HEARTBEAT_PREFIX + node
+        if key not in self._beats or not self._monitors[key].is_expired(self._now()):
+            return None
+        return Expect(key, self._beats[key].revision)
 
     def failed_nodes(self) -> frozenset[str]:
         """Return the ids of the nodes that may be fenced without an operator's confirmation."""

@@ -16,10 +16,21 @@ from novacron.cluster.state.store import Revision
 QUIET_SECONDS_PER_NODE: Final = 1.0
 """The more hosts start together, the further the last one lags."""
 MAX_QUIET_SECONDS: Final = 60.0
+MIN_WAIT_SECONDS: Final = 2 * LEASE_SECONDS
 MAX_WAIT_SECONDS: Final = SHUTDOWN_LEASE_SECONDS
-"""For one heartbeat, over all outages; the outages themselves do not count."""
+GAP_SHARE: Final = 0.1
+"""A long gap between polls is an outage, and uses up no more than this share of the wait."""
 GAP_WINDOW_SECONDS: Final = 60.0
-"""Two short gaps between polls in this time are an outage. No gap counts as a longer wait."""
+"""Two short gaps between polls in this time are an outage."""
+
+
+def max_wait_seconds(nodes: int) -> float:
+    """Return how long one heartbeat is awaited, over all outages; those themselves do not count.
+
+    That is enough for all nodes to return one by one, each at the end of the quiet time. A small
+    cluster needs little: a wrong takeover restarts the VMs of one host, and overloads no voter.
+    """
+    return min(MAX_WAIT_SECONDS, max(MIN_WAIT_SECONDS, QUIET_SECONDS_PER_NODE * nodes**2))
 
 
 class Stragglers:
@@ -29,6 +40,12 @@ class Stragglers:
         self.awaited: Mapping[str, Revision] = {}
         self._waited_seconds: dict[tuple[str, Revision], float] = {}
         self._polled_at = self._gap_at = self._returned_at = -math.inf
+        self._limit_seconds = MAX_WAIT_SECONDS
+
+    def seconds_left(self, key: str, now: float) -> float:
+        """Return for how long an awaited heartbeat is still awaited at most."""
+        waited = self._waited_seconds[key, self.awaited[key]] + now - self._polled_at
+        return max(0.0, self._limit_seconds - waited)
 
     def observe(
         self,
@@ -45,7 +62,8 @@ class Stragglers:
         keeps missing polls. An overload is like an outage, but its time counts as waited.
         """
         gap, self._polled_at = now - self._polled_at, now
-        passed = 0.0 if is_outage else min(gap, GAP_WINDOW_SECONDS)
+        limit = self._limit_seconds = max_wait_seconds(nodes)
+        passed = 0.0 if is_outage else min(gap, max(LEASE_SECONDS, GAP_SHARE * limit))
         waited = self._waited_seconds = {
             (key, one): seconds + passed
             for (key, one), seconds in self._waited_seconds.items()
@@ -62,4 +80,4 @@ class Stragglers:
             self._returned_at = now
         if now - self._returned_at >= min(MAX_QUIET_SECONDS, QUIET_SECONDS_PER_NODE * nodes):
             silent.clear()
-        self.awaited = dict(beat for beat in silent if waited[beat] < MAX_WAIT_SECONDS)
+        self.awaited = dict(beat for beat in silent if waited[beat] < limit)

@@ -153,7 +153,11 @@ class Failover:
         """Return why the VM cannot fail over now, or an empty string if it can."""
         if id not in self._owned:
             return "a task is running on the VM; if none is, restart the VM to enable fail-over"
-        return "" if self.has_lease() else "this node cannot reach a quorum"
+        if not self.has_lease():
+            return "this node cannot reach a quorum"
+        if self._heart.announces_former_lease:
+            return "the ten-minute lease of this node's planned stop has not ended yet"
+        return ""
 
     async def wait_settled(self, id: VmId) -> None:
         """Wait until this node has confirmed or given up its ownership of the VM."""
@@ -178,6 +182,9 @@ class Failover:
             self._heart.mark_watchdog_updated()
         self._report_freeze(frozen=False)
         self._notify_settled()
+        if self._heart.announces_former_lease:
+            # At once: until then, a loss of this node would cost its VMs ten minutes.
+            await self._prolong_lease()
 
     def _notify_settled(self) -> None:
         self._settled.set()

@@ -64,6 +64,7 @@ class Line:
         await self.node.gate()
         with trio.move_on_after(within):
             await trio.sleep(self.world.random.random() ** 4 * self.world.slowest_seconds)
+            await trio.sleep_until(self.world.stalled_until)
             self.node.messages -= 1
             if self.node.messages >= 0 and self.world.has_quorum():
                 await self.node.gate()
@@ -273,6 +274,7 @@ class World:
         self.memory = Memory()
         self.story = []
         self.slowest_seconds = 0.5
+        self.stalled_until = -math.inf
         self.taken_from = {}
         self.catalog = {}
         """The specs of which every node has a copy."""
@@ -286,6 +288,11 @@ class World:
 
     def has_quorum(self):
         return True
+
+    async def stall_voters(self, seconds, period):
+        while True:
+            self.stalled_until = trio.current_time() + seconds
+            await trio.sleep(period)
 
     def where(self, id):
         return [node.id for node in self.nodes if node.executes(id)]

@@ -1,0 +1,144 @@
+"""A fail-over waits no longer than the manual says, in simulated time."""
+
+import math
+
+import pytest
+import trio
+
+from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX, parse_lease_seconds
+from novacron.cluster.fence.stragglers import max_wait_seconds
+from novacron.cluster.state.store import Put
+from novacron.orchestration.fence.keys import OWNER_PREFIX, TAKEN_PREFIX
+from tests.orchestration.fence.simulation import World
+
+
+def quick_world(seed=0, nodes=3):
+    world = World(seed, nodes=nodes, machines=nodes)
+    world.slowest_seconds = 0.05
+    return world
+
+
+def stored_lease_seconds(world, node):
+    return parse_lease_seconds(world.memory.entries[HEARTBEAT_PREFIX + node.id].value)
+
+
+@pytest.mark.parametrize(("nodes", "within"), [(3, 40), (5, 45), (7, 70)])
+@pytest.mark.parametrize(("stall", "period"), [(3.5, 7), (4.5, 7), (5, 7), (6, 10)])
+def test_slow_voters_delay_a_small_cluster_by_seconds_and_cost_no_living_node_its_vm(
+    nodes, within, stall, period
+):
+    world = quick_world(nodes=nodes)
+    dead = world.nodes[-1]
+
+    @world.play
+    async def story(nursery):
+        nursery.start_soon(world.stall_voters, stall, period)
+        await trio.sleep(40)
+        dead.kill(host=True)
+        assert await world.all_run(within)
+        assert set(world.taken_from.values()) == {dead.id}
+
+
+def test_the_wait_for_returning_nodes_grows_with_the_cluster():
+    assert [*map(max_wait_seconds, (3, 5, 7, 12, 25, 1000))] == [20, 25, 49, 144, 600, 600]
+
+
+def test_a_large_cluster_spares_a_silent_node_for_minutes_while_its_voters_are_slow():
+    world = quick_world(nodes=15)
+
+    @world.play
+    async def story(nursery):
+        nursery.start_soon(world.stall_voters, 4.5, 7)
+        await trio.sleep(40)
+        await world.cut(world.nodes[-1], 0, 130)
+        assert not world.taken_from
+
+
+@pytest.mark.parametrize("stall", [6, 8, 9.5])
+def test_a_node_has_a_whole_lease_to_return_after_a_stall_of_the_voters(stall):
+    world = quick_world()
+
+    @world.play
+    async def story(nursery):
+        nursery.start_soon(world.stall_voters, stall, math.inf)
+        await world.cut(world.nodes[-1], 0, stall + 8)
+        await trio.sleep(20)
+        assert not world.taken_from
+
+
+def test_elections_do_not_restart_the_long_lease():
+    world = quick_world()
+    stopped = world.nodes[-1]
+
+    @world.play
+    async def story(nursery):
+        await stopped.failover.leave()
+        stopped.kill(host=True)
+        nursery.start_soon(world.stall_voters, 6, 130)
+        assert not await world.all_run(600)
+        assert await world.all_run(20)
+
+
+def test_a_jump_of_the_observers_clocks_expires_no_lease():
+    world = quick_world()
+    *observers, silent = world.nodes
+
+    @world.play
+    async def story(nursery):
+        silent.messages = 0
+        for _ in range(2):
+            await trio.sleep(2)
+            for node in observers:
+                node.ahead += 7
+        assert await world.all_run(0.1)
+        await trio.sleep(4)
+        assert not world.taken_from
+
+
+@pytest.mark.parametrize("messages", [math.inf, *range(0, 24, 2)])
+def test_a_restarted_node_shows_its_vm_as_protected_only_under_the_short_lease(messages):
+    """Its link fails after that many *messages*."""
+    world = quick_world()
+    node, id = world.nodes[-1], world.vms[-1]
+
+    @world.play
+    async def story(nursery):
+        await node.failover.leave()
+        node.kill(host=False)
+        await trio.sleep(3)
+        node.messages = messages
+        nursery.start_soon(node.boot)
+        await trio.sleep(0.001)
+        with trio.move_on_after(2) as wait:  # Less than the time between two heartbeats.
+            while node.failover.why_unprotected(id):
+                await trio.sleep(0.001)
+        if wait.cancelled_caught:
+            assert messages < math.inf
+            node.messages = math.inf
+            return
+        assert stored_lease_seconds(world, node) == 10
+        node.kill(host=True)
+        assert await world.all_run(20)
+
+
+def test_a_node_that_was_silent_under_a_long_lease_resumes_no_vm_that_was_recovered():
+    world = quick_world()
+    heir, _, node = world.nodes
+    id = world.vms[-1]
+
+    @world.play
+    async def story(nursery):
+        await node.failover.extend_lease()
+        node.messages = 0
+        await trio.sleep(580)
+        assert not world.where(id)
+        # As `vm recover --node-is-off` does, which leaves the heartbeat alone.
+        unchanged = heir.failover.detector.silent_heartbeat(node.id)
+        owner = heir.id.encode()
+        changes = [Put(OWNER_PREFIX + id, owner), Put(f"{TAKEN_PREFIX}{node.id}/{id}", owner)]
+        assert world.memory.commit([unchanged], changes)
+        while world.where(id) != [heir.id]:
+            await trio.sleep(0.1)
+        node.messages = math.inf
+        await trio.sleep(30)
+        assert id not in node.records
