@@ -125,6 +125,7 @@ nav:
       - guide/san-space.md
       - guide/san-limits.md
       - guide/availability.md
+      - guide/failover-waits.md
       - guide/two-networks.md
       - guide/cut-off-hosts.md
       - guide/watchdog.md

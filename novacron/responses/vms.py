@@ -57,6 +57,32 @@ class ReplicaList(TypedDict):
 FenceKind = Literal["locks", "watchdog", "storage", "none"]
 
 
+FailoverWaitKind = Literal[
+    "quorum",
+    "lease",
+    "planned_stop",
+    "returning_nodes",
+    "silent_nodes",
+    "task",
+    "host_fault",
+    "lock_out",
+    "locks",
+    "watchdog",
+    "copy",
+    "start_order",
+]
+
+
+class FailoverWait(TypedDict):
+    """What the fail-over of a VM waits for now. Another wait may follow it."""
+
+    kind: Annotated[FailoverWaitKind, "The wait, as docs/guide/failover-waits.md names it."]
+    what: Annotated[str, "What the VM waits for, in words."]
+    until: float | None
+    """When the wait ends at the latest, in epoch seconds; null if only the event in `ends` ends it."""
+    ends: Annotated[str, "The event that ends the wait."]
+
+
 class VmSummary(ListedSettings):
     """Summary of a VM."""
 
@@ -89,6 +115,7 @@ class VmSummary(ListedSettings):
     fence_seconds: NotRequired[float]
     """How much longer a fail-over takes at most, because it waits for that fence."""
     fence_risk: NotRequired[Annotated[str, "Without a fence, the risk and its remedy; else empty."]]
+    failover_wait: NotRequired[Annotated[FailoverWait, "Only while the VM's fail-over waits."]]
     replicate_seconds: NotRequired[int | None]
     """Interval at which the VM's disks are replicated to another node; null if disabled."""
     replica: NotRequired[Annotated[ReplicaView | None, "Disk replica; null if it is disabled."]]

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
 
 from bench.browser import Browser
+from novacron.orchestration.host.failover_waits import Wait
 from tests.integration.test_web_page import open_browser
 from tests.integration.test_web_page_hosts import log_in, machines
 
@@ -58,3 +60,15 @@ def test_the_vms_of_a_lost_host_have_a_button_and_no_command(page: Browser) -> N
     text = rendered(page, "host-down", f"part.downNode(...{json.dumps([lost, listed])})")
     assert f"dbunknown{why}NoneRecover" in text
     assert "webrunningFailed over to node-a" in text
+
+
+def test_the_quorum_view_shows_what_each_fail_over_waits_for_and_until_when(page: Browser) -> None:
+    waits = {"db": Wait("locks", 1_910_000_000.0), "web": Wait("quorum")}
+    vms = [
+        {"id": name, "name": name, "failover_wait": one.to_json()} for name, one in waits.items()
+    ]
+    view = f"""await import('./web/views/quorum.js').then(async (module) =>
+        module.default().render([await get('/cluster'), {{nodes: []}}, {json.dumps({"vms": vms})}]))"""
+    text = rendered(page, "dom", view)
+    assert re.search(r"dbthe NFS locks of its former host.*2030.*, or the server frees them", text)
+    assert "weba quorummost voters are back" in text

@@ -22,6 +22,7 @@ from novacron.cli.options import flag
 from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
+from novacron.cli.times import format_time
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -58,6 +59,7 @@ def show_cluster_status(args: argparse.Namespace) -> int:
     cluster: responses.ClusterView = client.get("cluster")
     document: dict[str, object] = {**cluster}
     vms: list[responses.VmSummary] = []
+    waiting: list[responses.VmSummary] = []
     losses: list[responses.NodeLoss] = []
     pool_risks: list[str] = []
     # Show the status even if listing VMs is denied or fails.
@@ -66,6 +68,11 @@ def show_cluster_status(args: argparse.Namespace) -> int:
         every = listed["vms"] + listed["elsewhere"]
         vms = [vm for vm in every if vm.get("replica") or vm.get("on_node_loss") == "restart"]
         document["vms"] = [{name: vm.get(name) for name in _VM_FIELDS} for vm in vms]
+        waiting = sorted((vm for vm in every if vm.get("failover_wait")), key=lambda vm: vm["name"])
+        document["waits"] = [
+            {"id": vm["id"], "name": vm["name"], "node": vm.get("node"), **vm["failover_wait"]}
+            for vm in waiting
+        ]
         forecast: responses.LossForecast = client.get("cluster/forecast")
         document["forecast"] = losses = forecast["nodes"]
         if any(map(_is_on_older_node, vms)):
@@ -73,6 +80,7 @@ def show_cluster_status(args: argparse.Namespace) -> int:
             pool_risks = [risk for one in pools["pools"] if (risk := one.get("fence_risk"))]
     blocks = (
         _format_cluster(args, cluster),
+        _format_waits(waiting) if waiting else "",
         _format_failover_vms(vms, losses, pool_risks) if vms else "",
         "\n".join(_format_node_failure_forecast(node) for node in losses if node["vms"]),
     )
@@ -102,6 +110,20 @@ def _format_cluster(args: argparse.Namespace, cluster: responses.ClusterView) ->
         lines += ["", "Nodes that cannot vote:"]
         lines += [f"  {cell(one['name'])}: {cell(one['cannot_vote'])}" for one in others]
     return "\n".join(lines)
+
+
+def _format_waits(vms: list[responses.VmSummary]) -> str:
+    """Format what the fail-over of each of the *vms* waits for, and until when."""
+    rows = []
+    for vm in vms:
+        wait = vm["failover_wait"]
+        at = format_time(wait["until"], precise=True) if wait["until"] else None
+        # The end of a lease is its event.
+        ends = (
+            at if at and wait["kind"] == "lease" else ", or ".join(filter(None, (at, wait["ends"])))
+        )
+        rows.append([vm["name"], wait["kind"], wait["what"], ends])
+    return table(("vm", "wait", "waits for", "until"), rows, optional=["waits for"], wrap_last=True)
 
 
 def _format_node_failure_forecast(node: responses.NodeLoss) -> str:
@@ -163,7 +185,7 @@ COMMANDS = [
         {"novacron cluster status": "show the voters and the effect of losing a node"},
         Command(
             "status - Show the quorum and fail-over readiness",
-            "Show the cluster mode and its reason, the voters and the leader, the effect of losing a node,\nand why the other nodes are not voters.",
+            "Show the cluster mode and its reason, the voters and the leader, the effect of losing a node,\nwhy the other nodes are not voters, and what each fail-over waits for until when.",
             {
                 "novacron cluster status": "run on any node",
                 "novacron cluster status --json | jq -r .leader": "for scripts",

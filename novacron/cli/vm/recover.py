@@ -34,7 +34,7 @@ def _format_recovered(args: argparse.Namespace, task: responses.Task) -> str:
 COMMANDS = [
     Command(
         "recover - Recover a failed node's VM on another node",
-        "Start a VM of a failed node on another node, from a shared pool or from its replica. The guest\nboots as after a power failure. The old node must be removed or confirmed to be off; if it\nreturns, it releases the VM.",
+        "Start a VM of a failed node on another node, from a shared pool or from its replica. The guest\nboots as after a power failure. The old node must be removed or confirmed to be off; if it\nreturns, it releases the VM.\n\n--node-is-off asserts that the host is powered off. A node that was only stopped leaves its VMs\nrunning. The option ends every wait for the node once that has sent no heartbeat for 12 seconds.\nIt skips no lock-out by Ceph or a SAN, and no lock on a disk. If the assertion is wrong, a VM with\na replica runs twice, and two writers destroy disks that neither a lock-out nor locks protect.",
         {
             "novacron vm recover db --on node-b": "after `novacron node remove` of its node",
             "novacron vm recover db --on node-b --node-is-off": "its node may return later",
@@ -44,7 +44,7 @@ COMMANDS = [
         option("--on NODE", "destination node (default: this node)", dest="at_node"),
         flag(
             "--node-is-off",
-            "confirm that the VM's host is powered off; two copies would destroy its disks",
+            "assert that the VM's host is powered off; two copies would destroy its disks",
         ),
         one_of(
             flag("--no-start", "do not start the VM"),

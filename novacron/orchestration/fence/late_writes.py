@@ -18,6 +18,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.fence.awaited import still_awaited
 from novacron.orchestration.fence.former_hosts import FormerHostWrites
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.failover_waits import Wait, timed_wait
 from novacron.orchestration.host.fence import (
     ShutOutInterruptedError,
     check_same_stay,
@@ -30,6 +31,7 @@ from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm, WriteFence
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.host_fence import HostFence
+from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import owned_pools, volumes_of
 
@@ -57,13 +59,17 @@ async def exposed_volumes(pools: Pools, vm: Vm, pool: str) -> tuple[list[str], l
 
 
 class LateWrites:
-    """*confirm_lease* takes a VM's id and name, and raises VmError if another node may have it."""
+    """*confirm_lease* takes a VM's id and name, and raises VmError if another node may have it.
+
+    *lock_seconds* returns for how long the server of a pool keeps the locks of a dead host.
+    """
 
     def __init__(
         self,
         host: Host,
         confirm_lease: Callable[[VmId, str], Awaitable[None]],
         former_hosts: FormerHostWrites,
+        lock_seconds: Callable[[Pool], float],
     ) -> None:
         self._events = host.events
         self._inventory = host.inventory
@@ -73,6 +79,11 @@ class LateWrites:
         self._hypervisor = host.hypervisor
         self._confirm_lease = confirm_lease
         self._former_hosts = former_hosts
+        self._lock_seconds = lock_seconds
+        self._awaited_hosts: dict[VmId, str] = {}
+        """By VM id: the lost node, if it is the only one whose watchdog the VM waits for."""
+        self._confirmed_off: set[VmId] = set()
+        """Ids of those of these VMs whose lost host an operator has confirmed to be off."""
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
         self._copies = trio.CapacityLimiter(PARALLEL_COPIES)
         self._exposed_since: dict[str, float] = {}
@@ -82,11 +93,29 @@ class LateWrites:
         host.inventory.observers.append(self._note_exposure)
 
     def _note_exposure(self, before: Vm | None, vm: Vm | None) -> None:
+        if before is not None and (vm is None or before.taken != vm.taken):
+            self._awaited_hosts.pop(before.id, None)
+            self._confirmed_off.discard(before.id)
         if vm is not None and vm.has_late_writes:
             if before is None or before.taken != vm.taken:
                 self._exposed_since[vm.id] = trio.current_time()
         elif before is not None:
             self._exposed_since.pop(before.id, None)
+
+    def note_only_former_host(self, id: VmId, node: str) -> None:
+        """Record that no host but that of the lost *node* may still write to a registered VM."""
+        vm = self._exposed_vm(id)
+        if vm and vm.taken and vm.taken.awaited and vm.taken.awaited.reset_seconds:
+            self._awaited_hosts[id] = node
+
+    def awaited_host(self, id: VmId) -> str:
+        """Return the id of the node whose being off would end the VM's wait for a watchdog."""
+        return self._awaited_hosts.get(id, "")
+
+    def confirm_off(self, id: VmId) -> None:
+        """Take an operator's word that the :meth:`awaited_host` is off. Its locks still count."""
+        if id in self._awaited_hosts:
+            self._confirmed_off.add(id)
 
     def _exposed_vm(self, id: VmId) -> Vm | None:
         vm = self._inventory.vms.get(id)
@@ -158,9 +187,10 @@ class LateWrites:
         await self._confirm_lease(vm.id, vm.name)
         check_same_stay(self._inventory.vms.get(vm.id), vm)
 
-    def _report(self, vm: Vm, why: str) -> None:
-        if self._power.state(vm.id).waiting != why:
-            self._power.report_waiting(vm.id, why)
+    def _report(self, vm: Vm, why: str, wait: Wait) -> None:
+        before = self._power.state(vm.id)
+        self._power.report_waiting(vm.id, why, wait)
+        if before.waiting != why:
             self._events.publish("vm", vm.id, vm.name, state="stopped", why=why)
             log.warning("%s", why, extra={"vm": vm.name})
 
@@ -211,15 +241,23 @@ class LateWrites:
             f"waiting for the locks of its disks in pool {pool}, which {vm.taken.node_name} "
             "holds until its QEMU has ended or its NFS lease expires"
         )
-        self._report(vm, why)  # First, because a delegation makes the question itself wait.
+        seconds = self._lock_seconds(self._pools.get(pool))
+        end = self._exposed_since[vm.id] + seconds
+        timed = timed_wait("locks", end - trio.current_time())
+
+        def report(text: str) -> None:
+            # Locks that outlast the server's lease belong to a host that still renews it.
+            self._report(vm, text, timed if trio.current_time() < end else Wait("locks"))
+
+        report(why)  # First, because a delegation makes the question itself wait.
         while True:
             try:
                 # In each round: a merge of the former host may still create or delete a volume.
                 if not await fence.is_locked(*await exposed_volumes(self._pools, vm, pool)):
                     return
-                self._report(vm, why)
+                report(why)
             except VmError as exc:
-                self._report(vm, f"{why}; cannot ask for them: {exc.why or exc.what}")
+                report(f"{why}; cannot ask for them: {exc.why or exc.what}")
             await trio.sleep(LOCK_POLL_SECONDS)
 
     async def _wait_for_reset(self, vm: Vm, timeout_seconds: float) -> None:
@@ -228,8 +266,11 @@ class LateWrites:
         end = self._exposed_since[vm.id] + seconds
         if trio.current_time() < end:
             what = f"the watchdog of {vm.taken.node_name} to end its writes"
-            self._report(vm, f"waiting for {what}, which takes {seconds:g} s")
-            await trio.sleep_until(end)
+            wait = timed_wait("watchdog", end - trio.current_time())
+            self._report(vm, f"waiting for {what}, which takes {seconds:g} s", wait)
+            with trio.move_on_at(end):
+                while vm.id not in self._confirmed_off:  # noqa: ASYNC110 - no event for this
+                    await trio.sleep(POLL_SECONDS)
 
     async def _copy_until_ended(self, vm: Vm, awaited: WriteFence) -> None:
         """Replace the volumes by copies, unless their former hosts' writes end first."""
@@ -255,9 +296,8 @@ class LateWrites:
         assert vm.taken is not None
         active, others = await exposed_volumes(self._pools, vm, pool)
         former = vm.taken.node_name
-        self._report(
-            vm, f"copying the VM's disks in pool {pool}, since {former} may still write to them"
-        )
+        why = f"copying the VM's disks in pool {pool}, since {former} may still write to them"
+        self._report(vm, why, Wait("copy"))
         async with self._copies:
             fence = driver_for(self._pools, pool).host_fence()
             await fence.replace_files(vm.id, [*active, *others], lambda: self._confirm(vm))

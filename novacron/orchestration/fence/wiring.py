@@ -61,7 +61,12 @@ class FenceServices(FeatureServices):
         self.fence = ClusterFence(host.records, host.inventory, host.pools, status, self.guards)
         self.catalog = VmCatalog(host, context.own, context.peers, status.holder, context.cluster)
         former_hosts = FormerHostWrites(host, context.peers, context.own.id)
-        self.late_writes = LateWrites(host, Fence(context.hooks).confirm_lease, former_hosts)
+        self.late_writes = LateWrites(
+            host,
+            Fence(context.hooks).confirm_lease,
+            former_hosts,
+            lambda pool: self.guards.fences.of_pool(pool).seconds,
+        )
         self.ownership = VmOwnership(
             host,
             context.own,

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeVar
 
+from novacron.orchestration.host.failover_waits import Wait
 from novacron.record import Record
 from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
@@ -293,6 +294,8 @@ class Outages(Protocol):
     def lost(self) -> Sequence[str]: ...
 
     def note_on(self, id: VmId) -> str: ...
+
+    def wait_of(self, id: VmId) -> Wait | None: ...
 
     def why_unfit(self, vm: Vm) -> str: ...
 

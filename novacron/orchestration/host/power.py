@@ -15,6 +15,7 @@ from novacron.orchestration.host import cold_starts, run_state
 from novacron.orchestration.host.admission import Purpose, VmAdmission
 from novacron.orchestration.host.claims import DiskClaims
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.failover_waits import Wait
 from novacron.orchestration.host.fence import Fence, guard_of
 from novacron.orchestration.host.guest_networks import Ports
 from novacron.orchestration.host.inventory import Inventory
@@ -104,9 +105,9 @@ class VmPower:
             if guest.id in vms and self.state(guest.id).phase is Phase.RUNNING
         ]
 
-    def report_waiting(self, id: VmId, why: str) -> None:
+    def report_waiting(self, id: VmId, why: str, wait: Wait | None = None) -> None:
         """Show what the automatic start of a VM waits for; empty if it no longer waits."""
-        self._states.apply(id, run_state.waiting_for, why)
+        self._states.apply(id, run_state.waiting_for, why, wait)
 
     def report_failed_start(self, id: VmId, reason: str) -> None:
         """Show why an automatic start failed, as the VM's last exit."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 import enum
 from typing import Final
 
+from novacron.orchestration.host.failover_waits import Wait
 from novacron.pacing.retry import backoff_delay
 from novacron.record import Record
 from novacron.vm.qemu.guest import Guest
@@ -50,6 +51,8 @@ class RunState(Record):
     """When the VM last exited unasked and without a clean shutdown, in seconds since the epoch."""
     waiting: str = ""
     """What the automatic start is waiting for."""
+    failover_wait: Wait | None = None
+    """The same with its end, if that start completes a fail-over."""
     automatic_starts: int = 0
     """The starts that the node is making outside of a task. An autostart and a restart can overlap."""
     is_acquiring_locks: bool = False
@@ -154,8 +157,8 @@ def departed(state: RunState) -> RunState:
     return state._replace(restarts=0, last_exit=None, crashed_at=None)
 
 
-def waiting_for(state: RunState, why: str) -> RunState:
-    return state._replace(waiting=why)
+def waiting_for(state: RunState, why: str, wait: Wait | None = None) -> RunState:
+    return state._replace(waiting=why, failover_wait=wait)
 
 
 def held(state: RunState, is_held: bool) -> RunState:

@@ -161,6 +161,8 @@ class VmService:
             shown["state"], shown["why"] = "unknown", doubt
         if (outages := self._outages.loaded) and (note := outages.note_on(vm.id)):
             shown["why"] = "; ".join(filter(None, (shown["why"], note)))
+            if wait := outages.wait_of(vm.id):
+                shown["failover_wait"] = wait.to_json()
         shown["node"] = self._node_name
         shown["pending_rollback"] = describe_pending(pending) if pending else ""
         shown["exposed"] = self._fence.exposed(vm) or self._admission.releases.why_exposed(vm)

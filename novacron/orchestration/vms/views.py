@@ -88,6 +88,8 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.Vm
         "restarts": state.restarts,
         "last_exit": state.last_exit,
     }
+    if state.failover_wait is not None and guest is None:
+        shown["failover_wait"] = state.failover_wait.to_json()
     running = state.running_guest or vm
     if running.cpus != vm.cpus:
         shown["running_cpus"] = running.cpus

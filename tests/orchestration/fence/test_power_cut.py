@@ -1,18 +1,21 @@
 """Hosts that fail together come back one by one, in simulated time."""
 
 import math
-from types import SimpleNamespace
 
 import pytest
 import trio
 
 from novacron.cluster.fence.late_returns import WINDOW_SECONDS, LateReturns
-from novacron.cluster.fence.stragglers import MAX_QUIET_SECONDS, MAX_WAIT_SECONDS, Stragglers
+from novacron.cluster.fence.stragglers import (
+    MAX_QUIET_SECONDS,
+    MAX_WAIT_SECONDS,
+    Stragglers,
+    max_wait_seconds,
+)
 from novacron.cluster.state.store import Revision
-from novacron.orchestration.availability.failover.recovery import VmRecovery
-from novacron.orchestration.availability.failover.stranded import StrandedVms
-from novacron.orchestration.fence.keys import OWNER_PREFIX
+from novacron.orchestration.availability.failover.lost_leases import judge_lease
 from tests.orchestration.fence.simulation import World
+from tests.orchestration.fence.test_waits import shown_wait
 
 
 def test_a_hundred_hosts_keep_their_vms_and_a_dead_one_loses_them():
@@ -94,12 +97,13 @@ def test_an_operator_is_told_of_the_wait_and_can_end_it():
         for node in living:
             nursery.start_soon(node.boot)
         await trio.sleep(16)
-        engine, owner = living[0].failover, world.memory.entries[OWNER_PREFIX + "vm-0"]
-        service = SimpleNamespace(_fence=SimpleNamespace(engine=engine))
-        wait = StrandedVms._why_no_takeover(service, "vm-0", None, {"vm-0": dead.id})
-        assert "outage" in wait.why
+        engine = living[0].failover
+        wait = shown_wait(engine, dead)
+        assert wait.kind == "returning_nodes"
+        assert wait.until == pytest.approx(max_wait_seconds(20) - 16, abs=2)
         for confirmed in (False, True):
-            assert VmRecovery._is_fenced(service, None, owner, confirmed=confirmed) is confirmed
+            lease = judge_lease(engine.detector, "vm-0", dead.id, off_node="", confirmed=confirmed)
+            assert lease.has_frozen is confirmed
             assert bool(await engine.detector.fence(dead.id, confirmed=confirmed)) is confirmed
 
 

@@ -1,21 +1,49 @@
 """A fail-over waits no longer than the manual says, in simulated time."""
 
 import math
+import re
+from pathlib import Path
+from types import SimpleNamespace
+from typing import get_args
+from unittest import mock
 
 import pytest
 import trio
 
+from novacron import responses
 from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX, parse_lease_seconds
 from novacron.cluster.fence.stragglers import max_wait_seconds
 from novacron.cluster.state.store import Put
+from novacron.orchestration.availability.failover.lost_leases import judge_lease, wait_for_silence
+from novacron.orchestration.availability.failover.stranded import StrandedVms
 from novacron.orchestration.fence.keys import OWNER_PREFIX, TAKEN_PREFIX
-from tests.orchestration.fence.simulation import World
+from novacron.orchestration.host.failover_waits import WAITS
+from novacron.pacing import clock
+from novacron.vm.errors import VmConflictError
+from tests.orchestration.fence.simulation import Line, World
 
 
 def quick_world(seed=0, nodes=3):
     world = World(seed, nodes=nodes, machines=nodes)
     world.slowest_seconds = 0.05
     return world
+
+
+def shown_wait(engine, node, *, is_owner=True):
+    """Return the wait that *engine*'s node shows for a VM of *node*, with its end counted from now."""
+    catalog = SimpleNamespace(is_removed=lambda _: False)
+    stranded = SimpleNamespace(_fence=SimpleNamespace(engine=engine), _catalog=catalog)
+    owners = {"vm": node.id} if is_owner else {}
+    with mock.patch.object(clock, "wall", return_value=0.0):
+        return StrandedVms._why_no_takeover(
+            stranded, "vm", SimpleNamespace(node=node.id), owners
+        ).shown
+
+
+async def judge_as_off(world, node):
+    asked = world.nodes[0]
+    await wait_for_silence(Line(world, asked), asked.failover.detector, node.id)
+    return judge_lease(asked.failover.detector, "vm", node.id, off_node=node.id, confirmed=True)
 
 
 def stored_lease_seconds(world, node):
@@ -142,3 +170,83 @@ def test_a_node_that_was_silent_under_a_long_lease_resumes_no_vm_that_was_recove
         node.messages = math.inf
         await trio.sleep(30)
         assert id not in node.records
+
+
+def test_the_manual_lists_exactly_the_waits_that_a_node_can_show():
+    page = (Path(__file__).parents[3] / "docs/guide/failover-waits.md").read_text()
+    listed = re.findall(r"^\| `(\w+)`", page, re.MULTILINE)
+    assert listed == [*WAITS]
+    assert {*listed} == {*get_args(responses.FailoverWaitKind)}
+
+
+@pytest.mark.parametrize("kind", ["lease", "planned_stop", "returning_nodes"])
+def test_a_vm_fails_over_at_the_time_that_its_wait_shows(kind):
+    world = quick_world()
+    asked, _, dead = world.nodes
+
+    @world.play
+    async def story(nursery):
+        if kind == "planned_stop":
+            await dead.failover.leave()
+        elif kind == "returning_nodes":
+            nursery.start_soon(world.stall_voters, 3.5, 7)
+            await trio.sleep(60)
+        dead.kill(host=True)
+        with trio.fail_after(20):
+            while (wait := shown_wait(asked.failover, dead)).kind != kind or not wait.until:
+                await trio.sleep(0.1)
+        world.stalled_until = -math.inf
+        drift = 0.02 * wait.until
+        assert not await world.all_run(wait.until - drift - 0.5)
+        assert await world.all_run(2 * drift + 8)
+
+
+def test_waits_that_no_time_ends_show_none():
+    world = quick_world(nodes=4)
+    asked, _, *dead = world.nodes
+
+    @world.play
+    async def story(nursery):
+        for node in dead:
+            node.kill(host=True)
+        await trio.sleep(20)
+        assert shown_wait(asked.failover, dead[0]) == ("silent_nodes", None)
+        assert shown_wait(asked.failover, dead[0], is_owner=False) == ("task", None)
+        assert (await judge_as_off(world, dead[0])).has_frozen
+        for node in dead:
+            nursery.start_soon(node.boot)
+
+
+def test_an_operator_overrules_the_long_lease_of_a_silent_node_until_its_next_heartbeat():
+    world = quick_world()
+    asked, _, stopped = world.nodes
+
+    @world.play
+    async def story(nursery):
+        await stopped.failover.leave()
+        stopped.kill(host=True)
+        lease = await judge_as_off(world, stopped)
+        assert not lease.has_frozen
+        assert not stopped.failover.has_lease()
+        for off_node in ("", asked.id):
+            with pytest.raises(VmConflictError, match="still holds its lease"):
+                judge_lease(
+                    asked.failover.detector, "vm", stopped.id, off_node=off_node, confirmed=True
+                )
+        assert world.memory.commit([lease.silence], [Put("recovered", b"")])
+        nursery.start_soon(stopped.boot)
+        await trio.sleep(1)
+        assert not world.memory.commit([lease.silence], [Put("recovered", b"")])
+
+
+@pytest.mark.parametrize("is_long", [False, True])
+def test_no_operator_overrules_a_node_that_renews_its_lease(is_long):
+    world = quick_world()
+
+    @world.play
+    async def story(nursery):
+        if is_long:
+            await world.nodes[-1].failover.extend_lease()
+        await trio.sleep(20)
+        with pytest.raises(VmConflictError, match="has not been silent"):
+            await judge_as_off(world, world.nodes[-1])

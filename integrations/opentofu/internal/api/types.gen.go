@@ -334,6 +334,13 @@ type EffectiveFirewallRule struct {
 	Reason    string   `json:"reason"`
 }
 
+type FailoverWait struct {
+	Kind  string   `json:"kind"`
+	What  string   `json:"what"`
+	Until *float64 `json:"until"`
+	Ends  string   `json:"ends"`
+}
+
 type FirewallRuleView struct {
 	Number    int64   `json:"number"`
 	ID        *string `json:"id,omitzero"`
@@ -1373,6 +1380,7 @@ type Vm struct {
 	Fence                  *string             `json:"fence,omitzero"`
 	FenceSeconds           *float64            `json:"fence_seconds,omitzero"`
 	FenceRisk              *string             `json:"fence_risk,omitzero"`
+	FailoverWait           *FailoverWait       `json:"failover_wait,omitzero"`
 	Replica                *ReplicaView        `json:"replica,omitzero"`
 	TakenFrom              *string             `json:"taken_from,omitzero"`
 	TakenAt                *float64            `json:"taken_at,omitzero"`
@@ -1489,6 +1497,7 @@ type VmSummary struct {
 	Fence              *string             `json:"fence,omitzero"`
 	FenceSeconds       *float64            `json:"fence_seconds,omitzero"`
 	FenceRisk          *string             `json:"fence_risk,omitzero"`
+	FailoverWait       *FailoverWait       `json:"failover_wait,omitzero"`
 	Replica            *ReplicaView        `json:"replica,omitzero"`
 	TakenFrom          *string             `json:"taken_from,omitzero"`
 	TakenAt            *float64            `json:"taken_at,omitzero"`

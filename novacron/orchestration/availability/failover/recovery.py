@@ -13,11 +13,16 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.cluster.fence.heartbeat import FENCED, HEARTBEAT_PREFIX
+from novacron.cluster.fence.heartbeat import FENCED, HEARTBEAT_PREFIX, FailureDetector
 from novacron.cluster.fence.owners import UNOWNED
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.store import Delete, Entry, Expect, Put, Revision
 from novacron.errors import NovaCronError
+from novacron.orchestration.availability.failover.lost_leases import (
+    LeaseVerdict,
+    judge_lease,
+    wait_for_silence,
+)
 from novacron.orchestration.availability.failover.requests import RecoverVm
 from novacron.orchestration.availability.failover.takeovers import Takeovers
 from novacron.orchestration.fence.awaited import both
@@ -111,8 +116,7 @@ class _RecoveryPlan(Record):
     former_nodes: Sequence[str]
     owner: Entry | None
     """The VM's fail-over owner entry."""
-    fenced: bool
-    """Whether a watchdog has stopped the VM's previous QEMU."""
+    lease: LeaseVerdict
     awaited: WriteFence | None
 
 
@@ -160,13 +164,19 @@ class VmRecovery:
     async def submit(self, id: VmId, request: RecoverVm, caller: str) -> Task:
         """Validate a recovery request and queue its task. A refusal changes nothing."""
         vm = self._inventory.vms.get(id)
+        arguments = RecoverTask(id=id, node_is_off=request.node_is_off, start=request.start)
         if vm is not None and not await self._ownership.new_owner_name(id):
-            raise _node_is_up_error(vm.name, self._own.name, "that node is up")
+            is_to_start = request.node_is_off and request.start and not request.forget
+            if not (is_to_start and (node := self._late_writes.awaited_host(id))):
+                raise _node_is_up_error(vm.name, self._own.name, "that node is up")
+            await self._end_wait_for_watchdog(vm, node)
+            return await self._tasks.enqueue(
+                arguments, vm.name, caller=caller, holds=[id], resumes=True
+            )
         if request.forget:
             record, _ = await self._read_catalog_record(id)
             await self._check_nodes_down(id, record, confirmed=request.node_is_off)
             return await self._tasks.enqueue(ForgetTask(id=id), record.name, caller=caller)
-        arguments = RecoverTask(id=id, node_is_off=request.node_is_off, start=request.start)
         plan = await self._plan_recovery(arguments)
         if vm is not None:
             await self._ownership.drop_vm(id)
@@ -194,16 +204,18 @@ class VmRecovery:
 
     async def _plan_recovery(self, arguments: RecoverTask) -> _RecoveryPlan:
         id = arguments.id
+        if arguments.node_is_off:
+            await self._check_not_awaiting_watchdog(id)
+            await self._wait_for_silence(id)
         shared, revision = await self._read_catalog_record(id)
         record = await self._newest_record(id, shared)
         record = record.model_copy(
             update={"missing": shared.missing and shared.node == record.node}
         )
-        confirmed = arguments.node_is_off or self._catalog.is_removed(record.node)
         owner = await self._read_failover_owner(id)
-        watched = self._is_fenced(record, owner, confirmed=confirmed)
+        lease = self._judge_lease(record, owner, is_off=arguments.node_is_off)
         former_nodes = await self._check_nodes_down(
-            id, record, confirmed=arguments.node_is_off or watched
+            id, record, confirmed=arguments.node_is_off or lease.has_frozen
         )
         if record.obstacle or record.abridged:
             raise VmUnavailableError(
@@ -219,7 +231,7 @@ class VmRecovery:
             await self._takeovers.check_storage(
                 failover_spec(record, vm), is_off=arguments.node_is_off
             )
-            if not watched:
+            if not lease.has_frozen:
                 await self._check_disks_unlocked(vm, record)
         if not arguments.start:
             vm = vm.model_copy(update={"wanted": "stopped"})
@@ -230,7 +242,7 @@ class VmRecovery:
             await self._takeovers.check_admission(vm, runs=vm.wanted == "running")
         awaited = await self._awaited(vm, is_off=arguments.node_is_off)
         self._takeovers.check_sees_locks(vm, awaited)
-        return _RecoveryPlan(record, revision, vm, notes, former_nodes, owner, watched, awaited)
+        return _RecoveryPlan(record, revision, vm, notes, former_nodes, owner, lease, awaited)
 
     async def _awaited(self, vm: Vm, *, is_off: bool) -> WriteFence | None:
         """Return what ends the writes of the VM's former hosts, as in a fail-over."""
@@ -254,21 +266,50 @@ class VmRecovery:
             return in_pool[-1]
         return shared
 
-    def _is_fenced(self, record: VmRecord, owner: Entry | None, *, confirmed: bool) -> bool:
-        """Return whether a watchdog has stopped the VM. Raises VmConflictError during its lease."""
+    def _detector(self) -> FailureDetector | None:
         engine = self._fence.engine
-        if owner is None or engine is None or engine.why_unavailable():
-            return False
-        node = owner.value.decode()
-        if node == UNOWNED or node in engine.detector.failed_nodes():
-            return True
-        if node in engine.detector.unconfirmed_nodes() | engine.detector.awaited_nodes():
-            return confirmed
-        raise VmConflictError(
-            f"cannot recover {record.name} now",
-            why="the VM has fail-over enabled, and a node still holds its lease",
-            remedy="if its node is up, use `novacron vm migrate`; otherwise wait until the lease expires, 12 seconds after a failure or up to ten minutes after a clean stop",
+        return None if engine is None or engine.why_unavailable() else engine.detector
+
+    async def _wait_for_silence(self, id: VmId) -> None:
+        if (detector := self._detector()) and (owner := await self._read_failover_owner(id)):
+            store = (await self._catalog.service()).store
+            await wait_for_silence(store, detector, owner.value.decode())
+
+    def _judge_lease(self, record: VmRecord, owner: Entry | None, *, is_off: bool) -> LeaseVerdict:
+        """Raises VmConflictError while a node holds the VM's lease."""
+        if owner is None or (detector := self._detector()) is None:
+            return LeaseVerdict()
+        return judge_lease(
+            detector,
+            record.name,
+            owner.value.decode(),
+            off_node=record.node if is_off else "",
+            confirmed=is_off or self._catalog.is_removed(record.node),
         )
+
+    async def _check_not_awaiting_watchdog(self, id: VmId) -> None:
+        """Name the node that has taken the VM over, since only that one can end its wait."""
+        for one in await self._neighbours.query_all():
+            vm = one.vms.get(id) if one.state == "answers" else None
+            if vm and (wait := vm.get("failover_wait")) and wait["kind"] == "watchdog":
+                raise VmConflictError(
+                    f"cannot recover {vm['name']} on {self._own.name}",
+                    why=f"{one.node.name} has taken the VM over, and waits for its former host's watchdog",
+                    remedy=f"to end that wait: novacron vm recover {vm['name']} --on {one.node.name} --node-is-off",
+                )
+
+    async def _end_wait_for_watchdog(self, vm: Vm, node: str) -> None:
+        """Believe that *node*, from which this one has taken *vm*, is off unless it shows life."""
+        detector = self._detector()
+        up = [one for one in await self._neighbours.query_all() if one.state != "silent"]
+        is_up = any(one.node.id == node for one in up) or _peers_that_reach(node, up)
+        if is_up or detector is None or node not in detector.failed_nodes():
+            raise VmConflictError(
+                f"cannot end the wait of {vm.name} for the watchdog of {self._catalog.name_of(node)}",
+                why="that node still responds or renews its lease, so its host may be running",
+                remedy="wait until the time that `novacron cluster status` shows",
+            )
+        self._late_writes.confirm_off(vm.id)
 
     async def _check_nodes_down(self, id: VmId, record: VmRecord, *, confirmed: bool) -> list[str]:
         """Return the ids of the VM's former nodes. Raises VmConflictError if one may be up."""
@@ -403,7 +444,7 @@ class VmRecovery:
                 node=record.node,
                 node_name=record.node_name,
                 at=clock.wall(),
-                locks=not plan.fenced,
+                locks=not plan.lease.has_frozen,
                 late_writes=plan.awaited is not None,
                 awaited=plan.awaited,
             )
@@ -419,7 +460,7 @@ class VmRecovery:
             }
         )
         takeover = Takeover(generation=claimed.generation, node_name=self._own.name)
-        expected, changes = await self._revoke_lease_changes(id, plan.owner, watched=plan.fenced)
+        expected, changes = await self._revoke_lease_changes(id, plan.owner, plan.lease)
         expected.append(VMS.expect(id, plan.revision))
         changes.append(VMS.put(id, claimed.for_shared_state()))
         changes += [TAKEOVERS.put(takeover_key(node, id), takeover) for node in plan.former_nodes]
@@ -428,7 +469,7 @@ class VmRecovery:
         return vm, claimed
 
     async def _revoke_lease_changes(
-        self, id: str, owner: Entry | None, *, watched: bool
+        self, id: str, owner: Entry | None, lease: LeaseVerdict
     ) -> tuple[list[Expect], list[Put | Delete]]:
         """Return the conditions and changes that withdraw a VM from the fail-over engine."""
         expected = [Expect(OWNER_PREFIX + id, owner.revision if owner else None)]
@@ -438,7 +479,10 @@ class VmRecovery:
         node = owner.value.decode()
         if node not in (UNOWNED, self._own.id):
             changes.append(Put(f"{TAKEN_PREFIX}{node}/{id}", self._own.id.encode()))
-            if watched and self._fence.engine is not None:
+            if lease.silence is not None:
+                # A fence would start the node's other VMs too, as if its launcher had frozen them.
+                expected.append(lease.silence)
+            elif lease.has_frozen and self._fence.engine is not None:
                 fence = await self._fence.engine.detector.fence(node, confirmed=True)
                 expected.append(Expect(HEARTBEAT_PREFIX + node, fence))
             else:
@@ -456,9 +500,10 @@ class VmRecovery:
 
     async def _delete_vm_from_catalog(self, context: TaskContext, arguments: ForgetTask) -> None:
         id = arguments.id
+        await self._wait_for_silence(id)
         record, revision = await self._read_catalog_record(id)
         owner = await self._read_failover_owner(id)
-        self._is_fenced(record, owner, confirmed=True)
+        self._judge_lease(record, owner, is_off=True)
         await self._check_nodes_down(id, record, confirmed=True)
         # The VM's node is not notified: if it returns, the VM reappears.
         expected = [

@@ -14,6 +14,7 @@ from novacron.orchestration.availability.failover.takeovers import STOPPED_REPLI
 from novacron.orchestration.fence.cluster_fence import ClusterFence
 from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.failover_waits import Wait, timed_wait
 from novacron.orchestration.host.vm_references import matching_vms
 from novacron.orchestration.nodes.headlines import AffectedVm
 from novacron.orchestration.nodes.neighbours import QUERY_TIMEOUT_SECONDS, Neighbour, Neighbours
@@ -22,7 +23,6 @@ from novacron.orchestration.nodes.vm_catalog.service import VmCatalog
 from novacron.orchestration.nodes.vm_history.census import away_vms
 from novacron.orchestration.nodes.vm_lookup import matches_vm
 from novacron.orchestration.vms.views import details, summary
-from novacron.pacing import clock
 from novacron.parsing.project_names import short_name
 from novacron.record import Record
 from novacron.tasks.references import as_name, find, is_name, may_be_prefix
@@ -47,12 +47,14 @@ class _Wait(Record):
     why: str = ""
     cause: str = ""
     """The same without naming the VM; empty if the wait ends by itself."""
-    long_seconds_left: float | None = None
-    """What is left of the lease of a node that has announced a stop."""
+    shown: Wait | None = None
+
+    @property
+    def long_lease_end(self) -> float | None:
+        return self.shown.until if self.shown and self.shown.kind == "planned_stop" else None
 
 
 class _Outlook(Record):
-    at: float
     expires: float
     """On Trio's clock."""
     waits: Mapping[VmId, _Wait]
@@ -71,6 +73,7 @@ class StrandedVms:
     ) -> None:
         self._catalog = catalog
         self._inventory = host.inventory
+        self._pools = host.pools
         self._power = host.power
         self._fence = fence
         self._neighbours = neighbours
@@ -247,13 +250,22 @@ class StrandedVms:
                 waiting = f"the VM cannot fail over: {outcome.why}"
                 if outcome.why == STOPPED_REPLICA:
                     waiting = f"{outcome.why}; {self._recovery_advice(record)}"
-            elif wait.why and not wait.cause:
+            elif wait.why and not (wait.cause or wait.long_lease_end):
                 waiting = wait.why
             else:
                 waiting = f"{wait.why}; {self._recovery_advice(record)}"
             vm["why"] = f"{record.node_name} {self._why_node_lacks_vm(record)}; {waiting}"
             vm["stranded"] = True
+            if not record.obstacle and (shown := self._shown_wait(record, wait)):
+                vm["failover_wait"] = shown.to_json()
         return [*listed.values()]
+
+    def _shown_wait(self, record: VmRecord, wait: _Wait) -> Wait | None:
+        if wait.why != BEING_TAKEN:
+            return wait.shown
+        pools = (one for one in self._pools.all() if one.shared and one.name in record.pool_ids)
+        fences = {self._fence.guards.fences.of_pool(one).kind for one in pools}
+        return Wait("lock_out") if "storage" in fences else None
 
     async def fates(
         self, neighbours: Sequence[Neighbour], projects: Collection[str] | None = None
@@ -279,8 +291,8 @@ class StrandedVms:
                 vm = vm._replace(fate="no_failover")
             elif why := record.obstacle or outcome.why or wait.cause:
                 vm = vm._replace(fate="blocked", why=why)
-            elif wait.long_seconds_left is not None:
-                vm = vm._replace(fate="leased", at=outlook.at + wait.long_seconds_left)
+            elif wait.long_lease_end is not None:
+                vm = vm._replace(fate="leased", at=wait.long_lease_end)
             elif wait.why == _LEASE_RENEWED:
                 vm = vm._replace(fate="leased")
             found[id] = vm
@@ -302,7 +314,7 @@ class StrandedVms:
         with trio.move_on_after(FORECAST_SECONDS) as deadline:
             waits, outcomes = await self._foresee(records, neighbours, projects)
         expires = trio.current_time() + FORECAST_REUSE_SECONDS
-        outlook = _Outlook(clock.wall(), expires, waits, outcomes)
+        outlook = _Outlook(expires, waits, outcomes)
         if outcomes or deadline.cancelled_caught:
             self._outlooks[key] = outlook
         return outlook
@@ -373,29 +385,33 @@ class StrandedVms:
         if engine is not None and (why := engine.why_unavailable()):
             return _Wait(f"fail-over is off: {why}", why)
         if engine is None or owners is None:
-            return _Wait("the VM cannot fail over without a quorum", "there is no quorum")
+            return _Wait(
+                "the VM cannot fail over without a quorum", "there is no quorum", Wait("quorum")
+            )
         owner = owners.get(id)
         if owner is None and self._catalog.is_removed(record.node):
             return _Wait()
         if owner is None:
             why = "fail-over was suspended, e.g. for a task, or was turned on after its last start"
-            return _Wait(f"the VM's {why}", why)
+            return _Wait(f"the VM's {why}", why, Wait("task"))
         if owner in engine.detector.unconfirmed_nodes():
             why = "too many nodes became unreachable at once"
-            return _Wait(f"fail-over is suspended because {why}", why)
+            return _Wait(f"fail-over is suspended because {why}", why, Wait("silent_nodes"))
         if owner in engine.detector.awaited_nodes():
-            why = "fail-over waits up to ten minutes while nodes return from an outage or overload"
-            return _Wait(why, why)
+            why = "fail-over waits while nodes return from an outage or overload"
+            seconds = engine.detector.awaited_seconds_left(owner)
+            return _Wait(why, why, timed_wait("returning_nodes", seconds))
         if not owner or owner in engine.detector.failed_nodes():
             return _Wait()
         if (lease := engine.detector.lease_wait(owner)) is None:
-            return _Wait(_LEASE_RENEWED if owner == record.node else BEING_TAKEN)
+            is_same = owner == record.node
+            return _Wait(_LEASE_RENEWED, shown=Wait("lease")) if is_same else _Wait(BEING_TAKEN)
         if not lease.is_long:
-            return _Wait(AWAITING_LEASE)
+            return _Wait(AWAITING_LEASE, shown=timed_wait("lease", lease.seconds_left))
         minutes = max(1, round(lease.seconds_left / 60))
         left = "a minute" if minutes == 1 else f"{minutes} minutes"
         why = f"after a clean stop, the VM fails over in about {left}, unless its node returns"
-        return _Wait(why, long_seconds_left=lease.seconds_left)
+        return _Wait(why, shown=timed_wait("planned_stop", lease.seconds_left))
 
     def _recovery_advice(self, record: VmRecord) -> str:
         if record.obstacle and record.missing:

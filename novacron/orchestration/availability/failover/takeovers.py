@@ -82,6 +82,7 @@ class Takeovers:
         self._catalog = fencing.catalog
         self._fence = fencing.fence
         self._hosted = fencing.hosted
+        self._late_writes = fencing.late_writes
         self._own = nodes.own
         self._vms = nodes.local_vms
         self._neighbours = nodes.neighbours
@@ -155,6 +156,8 @@ class Takeovers:
             await self.register(
                 described.model_copy(update={"machine": vm}), marked=True, confirm=confirm
             )
+        if lost == described.node and not (described.surrender or described.has_late_writes):
+            self._late_writes.note_only_former_host(vm.id, lost)
         if described.surrender is not None:
             log.warning("taking over VM because %s", described.surrender.why, extra={"vm": vm.name})
         elif lost:

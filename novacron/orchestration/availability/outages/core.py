@@ -109,12 +109,24 @@ class Outage:
 
     def is_only_here(self, now: float) -> bool:
         """Return whether another host has had the resource for long enough while this one has not."""
-        for node, streak in self._streaks.items():
-            is_unaffected = streak.since <= self._prompt_until and node not in self._doubted
-            seconds = STEADY_SECONDS if is_unaffected else RECOVERY_SECONDS
-            if self._has_passed_for(node, seconds, now):
-                return True
-        return False
+        return any(
+            self._has_passed_for(node, self._proof_seconds(node), now) for node in self._streaks
+        )
+
+    def _proof_seconds(self, node: str) -> float:
+        is_prompt = self._streaks[node].since <= self._prompt_until
+        return STEADY_SECONDS if is_prompt and node not in self._doubted else RECOVERY_SECONDS
+
+    def proof_time(self, now: float) -> float | None:
+        """Return by when :meth:`is_only_here` holds if the hosts that pass their checks go on so."""
+        return min(
+            (
+                streak.since + self._proof_seconds(node) + FRESH_SECONDS
+                for node, streak in self._streaks.items()
+                if now - streak.until <= FRESH_SECONDS
+            ),
+            default=None,
+        )
 
     def is_ruled_out(self, node: str, now: float) -> bool:
         """Return whether *node* has had the fault too recently to get VMs, so that none bounces."""

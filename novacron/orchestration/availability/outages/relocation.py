@@ -35,6 +35,7 @@ from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.failover_waits import Wait, timed_wait
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.nodes.wiring import NodeServices
@@ -145,6 +146,8 @@ class Relocation:
         self._attempts: dict[str, _Attempts] = {}
         self.notes: dict[VmId, str] = {}
         """By the id of each VM that an outage has hit: what it lacks, and what happens to it."""
+        self.waits: dict[VmId, Wait] = {}
+        """Of the fail-over VMs among them that stay because other hosts may have the fault too."""
 
     def _decide(self, vm: Vm) -> Decision | None:
         plan = self._plan(vm)
@@ -210,6 +213,7 @@ class Relocation:
         vms = list(self._inventory.vms.values()) if is_cut_off else []
         decided = [(vm, decision) for vm in vms if (decision := self._plan(vm))]
         hit = {vm.id for vm, _ in decided}
+        self.waits = {vm.id: wait for vm, plan in decided if (wait := self._proof_wait(vm, plan))}
         migrating = {id for id, one in self._attempts.items() if one.migration}
         self._attempts = {id: self._attempts.get(id) or _Attempts() for id in hit | migrating}
         for id in self.notes.keys() - hit - migrating:
@@ -227,6 +231,16 @@ class Relocation:
                 due.append((vm, decision))
         if due:
             await self._send_away(due, nursery)
+
+    def _proof_wait(self, vm: Vm, plan: Decision) -> Wait | None:
+        now, outages = trio.current_time(), [self._watch.outages[one] for one in plan.causes]
+        ends = [one.proof_time(now) for one in outages if not one.is_only_here(now)]
+        if plan.action != "stay" or vm.on_node_loss != "restart" or not ends:
+            return None
+        known = [end - now for end in ends if end is not None]
+        return (
+            timed_wait("host_fault", max(known)) if len(known) == len(ends) else Wait("host_fault")
+        )
 
     def _tasks_to_cancel(self, vm: Vm, plan: Decision) -> Sequence[Task]:
         waited_seconds = trio.current_time() - self._attempts[vm.id].due_since

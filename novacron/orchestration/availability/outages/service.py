@@ -33,6 +33,7 @@ from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.failover_waits import Wait
 from novacron.orchestration.host.shutdown_hold import HOLD_REASON
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.networks.handover import GatewayHandover
@@ -117,6 +118,10 @@ class HostOutages:
     def note_on(self, id: VmId) -> str:
         """Say what a VM lacks on this host and what happens to it, if an outage has hit it."""
         return self._relocation.notes.get(id, "")
+
+    def wait_of(self, id: VmId) -> Wait | None:
+        """Return the wait of a VM that stays until another host has shown that it lacks the fault."""
+        return self._relocation.waits.get(id)
 
     def why_unfit(self, vm: Vm) -> str:
         """Return why a running VM that came here would have to leave again, if so."""

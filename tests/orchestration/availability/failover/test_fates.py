@@ -13,6 +13,7 @@ from novacron.orchestration.availability.failover.stranded import (
     FORECAST_REUSE_SECONDS,
     StrandedVms,
 )
+from novacron.orchestration.host.hooks import FenceVerdict
 
 
 def with_forecast(place_vms: Any) -> StrandedVms:
@@ -49,3 +50,18 @@ async def test_polls_share_a_forecast_for_some_seconds() -> None:
     assert [(await stranded.fates([]))["web"].fate for _ in range(3)] == ["blocked"] * 3
     await trio.sleep(FORECAST_REUSE_SECONDS)
     assert (await stranded.fates([]))["web"].fate == "imminent"
+
+
+@pytest.mark.parametrize(("fence", "kind"), [("storage", "lock_out"), ("locks", None)])
+async def test_a_vm_that_another_node_is_taking_waits_for_the_lock_out_by_its_storage(
+    fence: str, kind: str | None
+) -> None:
+    stranded: Any = with_forecast(mock.AsyncMock())
+    pool = mock.Mock(shared=True)
+    stranded._pools.all.return_value = [pool]
+    stranded._stranded_records()["web"].pool_ids = {pool.name: "1"}
+    stranded._fence.guards.fences.of_pool.return_value = FenceVerdict(fence)
+    stranded._fence.engine.current_owners.return_value = {"web": "b"}
+    stranded._fence.engine.detector.lease_wait.return_value = None
+    [listed] = await stranded.list([])
+    assert listed.get("failover_wait", {}).get("kind") == kind

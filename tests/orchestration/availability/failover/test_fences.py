@@ -101,7 +101,10 @@ async def test_the_pool_tells_a_host_without_a_quorum_and_the_next_qemu_waits_fo
             assert heir.process() is None
             why = state(heir.parts, "web")["why"]
             assert why.startswith("waiting for the locks of its disks in pool team, which a holds")
+            wait = state(heir.parts, "web")["failover_wait"]
+            assert wait["kind"] == "locks"
         await until(heir.runs, "the fail-over")
+        assert "failover_wait" not in state(heir.parts, "web")
         assert starts_with_locks(heir.parts.power.state(vm.id).guest)
         assert disk.stat().st_ino == inode
         assert not list((tmp_path / "team/takeovers").iterdir())
@@ -215,6 +218,7 @@ async def test_the_copy_ends_once_the_former_host_has_its_pool_and_no_qemu(
                 await is_copying.wait()
                 await until(lambda: len(asked) > 1, "a second question")
                 assert not b.power.all_guests()
+                assert state(b, "db")["failover_wait"]["kind"] == "copy"
         assert await runs(b)
         assert not queued.exists()
 

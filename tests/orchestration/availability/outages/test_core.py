@@ -107,3 +107,15 @@ def test_a_large_cluster_is_sampled_and_the_best_witness_is_kept():
 )
 def test_tunnels_work_on_the_larger_side_of_a_split(first_up, reachable, state):
     assert judge_tunnels(first_up, reachable).state == state
+
+
+@pytest.mark.parametrize("has_recovered", [False, True])
+def test_the_proof_is_complete_by_the_time_that_was_foreseen(has_recovered):
+    found = Outage(LOST, 0)
+    assert found.proof_time(0) is None
+    found.note_evidence("b", Finding("works", has_recovered=has_recovered), 0, 0)
+    now, foreseen = 0, found.proof_time(0)
+    while not found.is_only_here(now):
+        now += CHECK_SECONDS
+        found.note_evidence("b", WORKS, now, now)
+    assert now <= foreseen <= now + FRESH_SECONDS

@@ -4,7 +4,7 @@ import { getOptional, user } from "../parts/api.js";
 import { paceFor } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
 import { describeForecast, recoverButton, replicaState } from "../parts/failover.js";
-import { count, MAX_NAMED, sortByName } from "../parts/format.js";
+import { count, dateTime, MAX_NAMED, sortByName } from "../parts/format.js";
 import { pagedTable, table } from "../parts/table.js";
 import { badge, card, errorBanner, facts, grid, heading, link, note, warning } from "../parts/widgets.js";
 
@@ -43,6 +43,15 @@ const WAITING = [
   // The button stands for the advice at its end.
   { title: "Reason", long: true, value: (vm) => vm.why.replace(/; (if \S+ is off|recover the VM): novacron .*/s, "") },
   { end: true, cell: recoverButton },
+];
+
+// The end of a lease is its event.
+const waitEnd = ({ kind, until, ends }) => [until && dateTime(until), !(until && kind === "lease") && ends].filter(Boolean).join(", or ");
+
+const WAITS = [
+  { title: "VM", cell: vmLink },
+  { title: "Waits for", long: true, value: (vm) => vm.failover_wait.what },
+  { title: "Until", long: true, value: (vm) => waitEnd(vm.failover_wait) },
 ];
 
 const REPLICATED = [
@@ -90,11 +99,13 @@ export default () => ({
   render([state, forecast, { vms = [], elsewhere = [], error }]) {
     const all = sortByName([...vms, ...elsewhere]);
     const waiting = all.filter((vm) => vm.stranded);
+    const delayed = all.filter((vm) => vm.failover_wait);
     const replicated = all.filter((vm) => vm.replica);
     return [
       heading(["Quorum", note(`as seen from ${user.node}`), quorumBadge(state)]),
       state.error ? errorBanner(state.error) : quorumDetails(state),
       error && errorBanner(error),
+      delayed.length > 0 && section("Fail-overs that wait", pagedTable("waits", WAITS, delayed)),
       waiting.length > 0 && section("VMs of lost nodes", pagedTable("stranded", WAITING, waiting)),
       section("If a node were lost now", forecast.error ? errorBanner(forecast.error) : table(LOSSES, sortByName(forecast.nodes), "No node is up.")),
       replicated.length > 0 && section("Replicated VMs", pagedTable("replicated", REPLICATED, replicated)),
