@@ -237,6 +237,7 @@ MIRRORS_NO_PACKAGE = {
     "chaos",
     "trials",
     "model",
+    "simulation",
     "lab",
     "packaging",
     "bench",

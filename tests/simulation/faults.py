@@ -36,7 +36,6 @@ class Fault:
 
     def begin(self):
         """Strike at once, and return what has happened."""
-        raise NotImplementedError
 
     async def last(self):
         """Do what else belongs to the fault. It is cancelled when the fault ends."""
@@ -46,7 +45,7 @@ class Fault:
             await self.sequel_over.wait()
 
     async def end(self):
-        raise NotImplementedError
+        """Undo the fault."""
 
 
 def _restart(host):

@@ -39,6 +39,8 @@ class Child:
         self._exit(pickle.dumps((True, result)))
 
     def fail(self, error, details=""):
+        while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+            [error] = error.exceptions
         text = "".join(traceback.format_exception(error))
         self._exit(pickle.dumps((False, f"{details}\n{text}".strip())))
 

@@ -154,7 +154,7 @@ class Socket:
             self.pipe.send(self.other._end, "the connection was closed by the peer")
 
     def on_closed(self):
-        raise NotImplementedError
+        """Called once, whichever end has closed the connection."""
 
     def _close_at_exit(self):
         self.close("the process has ended")

@@ -13,6 +13,7 @@ from novacron.errors import NovaCronError
 from novacron.network.errors import NotServingYetError, PeerNotServingError
 from novacron.network.session import STATUS_STARTING
 from tests.simulation.links import Socket
+from tests.simulation.seal import EscapeError
 
 
 class MemoryStream(trio.abc.HalfCloseableStream):
@@ -185,7 +186,7 @@ class PeerStreams:
             raise DwcpError(f"cannot open the stream {service}", why="the peer does not serve it")
         handler, supply_socket, needs_buffers = other.streams._services[service]
         if needs_buffers or buffers:
-            raise NotImplementedError(f"the stream {service} needs the buffers of the C engine")
+            raise EscapeError(f"the stream {service} needs the buffers of the C engine")
         near = PeerStream(boot, other.host.id, service, lane)
         far = PeerStream(other, boot.host.id, service, lane)
         near.other, far.other = far, near

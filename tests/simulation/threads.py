@@ -25,7 +25,7 @@ class Blocked(BaseException):
     """
 
     async def over(self):
-        raise NotImplementedError
+        """Wait until the call would no longer hang."""
 
 
 class _Call:

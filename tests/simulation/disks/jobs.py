@@ -49,7 +49,7 @@ class Job:
         self.qemu.start_soon(run)
 
     async def work(self):
-        raise NotImplementedError
+        """Do what this kind of job does, up to its end."""
 
     def switch(self):
         """Change the graph at the job's successful end."""

@@ -17,6 +17,7 @@ from tests.simulation.qemu import probes
 from tests.simulation.qemu.migration import Migration
 from tests.simulation.qemu.monitor import CommandError, Monitor
 from tests.simulation.qemu.program import Program
+from tests.simulation.seal import EscapeError
 
 START_SECONDS = (0.05, 0.3)
 WRITE_INTERVAL_SECONDS = (0.5, 1.5)
@@ -186,7 +187,7 @@ class FakeQemu(Program):
             name = f"qmp_{command.replace('-', '_')}"
             if handler := getattr(self, name, None) or getattr(self.migration, name, None):
                 return await handler(arguments)
-        raise NotImplementedError(f"the fake QEMU lacks the command {command}")
+        raise EscapeError(f"the fake QEMU lacks the command {command}")
 
     async def qmp_query_status(self, arguments):
         return {"status": self.status, "running": self.status == "running"}

@@ -45,7 +45,7 @@ class Program:
         await self.run()
 
     async def run(self):
-        raise NotImplementedError
+        """Do what this program does, up to its exit."""
 
     def record(self, text):
         """Add an event to the trace, if the program matters enough."""
