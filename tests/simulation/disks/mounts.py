@@ -202,6 +202,10 @@ class OpenFile:
             self._request(fcntl.F_OFD_SETLK, fcntl.F_RDLCK, byte, 1)
         self._locks = wanted
 
+    def keep_only_read_lock(self):
+        """A QEMU whose guest has migrated away bars nobody, but still shows as a user of the file."""
+        self.set_locks([byte for byte in self._locks if byte == READS])
+
     def _is_held(self, byte):
         return self._request(fcntl.F_OFD_GETLK, fcntl.F_WRLCK, byte, 1) != fcntl.F_UNLCK
 

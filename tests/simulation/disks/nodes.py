@@ -179,7 +179,7 @@ class Node:
 
     def inactivate(self):
         self.set_writable(False)
-        self.file.set_locks(())
+        self.file.keep_only_read_lock()
         self.bitmaps = {name: one for name, one in self.bitmaps.items() if not one.is_persistent}
         self.is_active = False
 

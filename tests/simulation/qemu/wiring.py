@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from unittest.mock import AsyncMock
-
 from novacron.orchestration.component import Orchestration
-from novacron.vm.storage.write_back import WriteBack
 from tests.simulation.qemu import relay
 from tests.simulation.qemu.processes import HostProcesses
 
 
 def equip_world(world):
     world.patches.enter_context(relay.installed())
-    # Its thread polls in real time, for a page cache that the simulated disks do not have.
-    WriteBack.keep_up = AsyncMock()
 
 
 def equip_host(host):
