@@ -156,7 +156,10 @@ class Ledger:
     def confirm(self, qemu, name, node, number):
         """Note that a guest has seen its write succeed, which must outlast its QEMU."""
         if not self._is_writer(qemu):
-            self.report(f"two writers: {qemu} writes after {self._writers[qemu.vm_id]} has begun")
+            # As the manual says, such writes go to the trash with the others that the replica lacks.
+            if not node.file.mount.is_unguarded:
+                later = self._writers[qemu.vm_id]
+                self.report(f"two writers: {qemu} writes after {later} has begun")
             return
         self._disks[qemu.vm_id][name].confirmed[block_of(number)] = number, qemu.number
         self.check_volume(qemu.vm_id, name, node.file.path, str(qemu))

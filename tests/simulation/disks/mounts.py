@@ -23,6 +23,8 @@ from tests.simulation.threads import Blocked
 
 READS, WRITES, BARS_WRITERS = 100, 101, 201
 """The bytes that QEMU locks."""
+WAKING_SECONDS = 0.01
+"""After a host's suspension, its guests may run before its launcher does."""
 
 
 class Hung(Blocked):
@@ -77,6 +79,8 @@ class Mount:
         self.silences = set()
         """Why the server hears nothing of the host: it is ``cut``, ``suspended`` or ``off``."""
         self.lease_ends_at = math.inf
+        self.woke_at = -math.inf
+        """When the host's last suspension ended."""
         self.files = []
         self._queue = []
         self._reachable = trio.Event()
@@ -85,6 +89,11 @@ class Mount:
     @property
     def is_reachable(self):
         return not (self.silences or self.server.is_down)
+
+    @property
+    def is_unguarded(self):
+        """Whether the host has just woken, so that nothing can keep a guest from its local disk."""
+        return self.server.kind == "local" and trio.current_time() <= self.woke_at + WAKING_SECONDS
 
     async def wait_reachable(self):
         while not self.is_reachable:
@@ -102,6 +111,8 @@ class Mount:
 
     def set_silent(self, why, is_silent):
         self.server.expire_leases()
+        if why == "suspended" and not is_silent:
+            self.woke_at = trio.current_time()
         (self.silences.add if is_silent else self.silences.discard)(why)
         if is_silent and why == "off":
             self.silences.discard("suspended")

@@ -144,7 +144,7 @@ async def test_a_late_write_misses_a_copy_and_ends_with_its_host(autojump_clock,
         assert (storage.ledger.confirmed("0a"), storage.ledger.violations) == (11, [])
 
 
-async def test_a_former_qemu_that_still_writes_to_its_own_copy_is_a_second_writer(
+async def test_a_write_to_a_former_copy_is_a_second_writer_unless_its_host_has_just_woken(
     autojump_clock, tmp_path
 ):
     async with bare_storage(tmp_path) as storage:
@@ -152,6 +152,11 @@ async def test_a_former_qemu_that_still_writes_to_its_own_copy_is_a_second_write
         first = await writing(storage, "n1", disk)
         shutil.copy(disk, copy := disk.with_name("copy.qcow2"))
         await writing(storage, "n2", copy)
+        storage.set_suspended("n1", True)
+        storage.set_suspended("n1", False)
+        await first.guest_write()
+        assert storage.ledger.violations == []
+        await trio.sleep(1)
         await first.guest_write()
         assert "on n1 writes after the QEMU of db on n2 has begun" in only_violation(storage)
 
