@@ -86,7 +86,7 @@ class Pipe:
         self._source, self._target = source, target
         self._source_boot_id = source.host.boot_id
         self._queue = deque()
-        self._stalled_at = None
+        self._dropped_at = None
 
     def send(self, function, *args):
         """Have *function* called when the message arrives, while the target process can run."""
@@ -99,7 +99,9 @@ class Pipe:
         if self._is_gone():
             self._queue.clear()
         elif not self._is_open():
-            self._stalled_at = self._scheduler.now
+            is_carried = self._links.carries(self._source.host, self._target.host)
+            # The kernel of a frozen process takes the data, so nothing is sent again.
+            self._dropped_at = None if is_carried else self._scheduler.now
             self._links.watchers[self._resume] = None
         else:
             _, function, args = self._queue.popleft()
@@ -117,8 +119,8 @@ class Pipe:
     def _resume(self):
         if self._is_gone() or self._is_open():
             del self._links.watchers[self._resume]
-            delay = self._links.delay_after_cut(self._scheduler.now - self._stalled_at)
-            self._scheduler.call_later(delay, self._deliver)
+            waited = 0.0 if self._dropped_at is None else self._scheduler.now - self._dropped_at
+            self._scheduler.call_later(self._links.delay_after_cut(waited), self._deliver)
 
 
 class Socket:

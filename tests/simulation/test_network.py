@@ -56,6 +56,19 @@ def test_a_cut_in_one_direction_loses_either_the_request_or_its_response():
     simulate(scenario, seed=1)
 
 
+def test_a_thawed_node_finds_the_requests_that_its_kernel_has_taken():
+    async def scenario(world):
+        one, two, _ = world.hosts
+        serve(two)
+        two.freeze_node()
+        world.scheduler.call_later(20, two.thaw_node)
+        began = world.now
+        await ask(one, two, within=30)
+        return round(world.now - began, 1)
+
+    assert simulate(scenario, seed=1) == 20
+
+
 def test_requests_keep_their_order_on_a_lossy_link():
     async def scenario(world):
         one, two, _ = world.hosts
