@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import trio
 
+from novacron.vm.qemu.run_directory import prepare_run_directory
 from tests.simulation.workload import CEPH, LOCAL, NFS
 
 FAULTS = {}
@@ -346,6 +347,59 @@ class StallThread(Fault):
     async def end(self):
         self.host.thread_gates.remove(self._gate)
         self._over.set()
+
+
+def _restarts_soon(qemu):
+    """The manual lets the delay of a restart grow with each crash, beyond any limit of a fail-over."""
+    boot = qemu.host.boot
+    is_known = boot is not None and boot.is_ready and qemu.runs_guest
+    return is_known and boot.parts.power.state(qemu.vm_id).restarts < 2
+
+
+class CrashLauncher(Fault):
+    """The VMs with fail-over die with it, and the service manager starts the next."""
+
+    name, weight, max_seconds = "crash_launcher", 1, 20.0
+
+    def begin(self):
+        launcher = self.host.qemu.launcher
+        if launcher is None or not all(map(_restarts_soon, self.host.qemu.qemus())):
+            return f"the launcher of {self.host} is spared"
+        launcher.crash()
+        return f"the launcher of {self.host} crashes"
+
+    async def end(self):
+        """The node restarts the VMs."""
+
+
+class LaunchSlowly(Fault):
+    """A QEMU crashes, and the preparation of its next start outlasts a lease."""
+
+    name, weight, is_harmless, has_sequel, max_seconds = "slow_launch", 1, True, True, 20.0
+    STALL_SECONDS = 13.0
+
+    def begin(self):
+        self._over, self._vm_id = trio.Event(), None
+        self.host.thread_gates.append(self._gate)
+        if not (qemus := [*filter(_restarts_soon, self.host.qemu.qemus())]):
+            return f"the QEMUs of {self.host} are spared"
+        (qemu := self.random.choice(qemus)).crash()
+        self._vm_id = qemu.vm_id
+        return f"the QEMU of {qemu.name} on {self.host} crashes, and its next start is slow"
+
+    def _gate(self, function, args):
+        if function is not prepare_run_directory or args[0].name != self._vm_id:
+            return None
+        self._vm_id = None
+        self.world.scheduler.call_later(self.STALL_SECONDS, self._over.set)
+        return self._over
+
+    async def last(self):
+        await trio.sleep(self.STALL_SECONDS)
+        self.sequel_over.set()
+
+    async def end(self):
+        self.host.thread_gates.remove(self._gate)
 
 
 def is_in_queue(task):
