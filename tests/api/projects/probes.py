@@ -191,6 +191,7 @@ PLAIN_TEXTS = {
 
 
 def _takes_text(annotation: Any) -> bool:
+    annotation = getattr(annotation, "__supertype__", annotation)  # A NewType, such as VmId.
     return annotation is str or any(map(_takes_text, get_args(annotation)))
 
 
