@@ -7,25 +7,22 @@ import hashlib
 import json
 import re
 import signal
+from contextlib import closing
 
 import pytest
 
 from bench.network.cluster import ROUTER, open_cluster, wait_until
 from bench.network.guests import Guest
 from guest.build import APPEND, build
-from novacron.vm.qemu.command_line import CONSOLE_LOG
+from novacron.vm.qemu import error_log
 from tests.ceph import ceph_cluster
 from tests.lab.privilege import needs_lab
+from tests.model.guest_writes import Monitor
 
 pytestmark = [needs_lab, pytest.mark.slow]
 
 WRITE = "dd if=/dev/urandom of=/dev/{} bs=4k count=1 oflag=direct conv=notrunc,fsync"
 IDLE = "$(grep -lx idle /sys/block/*/serial | cut -d/ -f4)"
-# The guest learns of the suspension from the jump of its clock.
-UNTIL_WOKEN = (
-    "now=$(date +%s); while last=$now; now=$(date +%s); [ $((now - last)) -lt 9 ]; "
-    "do {}; usleep 50000; done; ({}; echo woken: $?) >/dev/console 2>&1"
-)
 
 
 def add_pool(host, ceph):
@@ -42,6 +39,12 @@ def checksums(ceph, images):
         found[image] = hashlib.sha256(copy.read_bytes()).hexdigest()
         copy.unlink()
     return found
+
+
+def ask(monitor, line):
+    with closing(Monitor(monitor)) as connected:
+        connected.type(line + "\n")
+        return connected.answer()
 
 
 def running_on(hosts):
@@ -65,9 +68,9 @@ def test_a_suspended_host_writes_nothing_after_a_fail_over():
         # RBD itself blocklists a client whose lock it breaks, but an unwritten disk has no lock.
         first.novacron("vm", "disk", "add", "db", "idle", "4M")
         wait_until(lambda: db.succeeds(f"test -b /dev/{IDLE}"), "the second disk")
-        db.spawn(UNTIL_WOKEN.format(WRITE.format("vda"), WRITE.format("vda")))
-        db.spawn(UNTIL_WOKEN.format("true", WRITE.format(IDLE)))
-        console = old.data / "vm" / "run" / db.view()["id"] / CONSOLE_LOG
+        db.spawn(f"while true; do {WRITE.format('vda')}; usleep 50000; done")
+        monitor = db.view()["sockets"]["monitor"]
+        qemu_log = old.data / "vm" / "run" / db.view()["id"] / error_log.FILE_NAME
         images = sorted(one for one in ceph.images() if re.search("-(idle|root)-", one))
         locks = [len(json.loads(ceph.rbd("lock", "ls", "--format=json", one))) for one in images]
         assert locks == [0, 1]
@@ -85,10 +88,13 @@ def test_a_suspended_host_writes_nothing_after_a_fail_over():
 
         # Alone, or the launcher's watchdog would freeze it before it writes.
         assert old.kill("qemu-system", signal.SIGCONT)
-        wait_until(lambda: console.read_text().count("woken: ") == 2, "the old guest's writes")
+        wait_until(lambda: b"io-error" in ask(monitor, "info status"), "the old guest's write")
+        # The first error has paused the guest, so its monitor writes to the other disk.
+        device = "/machine/peripheral/device-idle/virtio-backend"
+        ask(monitor, f'qemu-io -d {device} "write -f -P 7 0 4k"')
+        assert "write failed" in qemu_log.read_text()
         blocklist = ceph.blocklist()
         assert checksums(ceph, images) == before, (clients, blocklist)
-        assert console.read_text().count("Input/output error") == 2
         # RBD's own entries expire after an hour.
         assert all(int(blocklist[one][:4]) > datetime.date.today().year + 1 for one in clients)
 
