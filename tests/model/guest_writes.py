@@ -96,7 +96,10 @@ def enforced_limits(monitor_path: str) -> dict[str, Limits]:
     """By disk, those that QEMU applies. A disk without any is left out."""
     with closing(Monitor(monitor_path)) as monitor:
         monitor.type("info block\n")
-        devices = monitor.answer().decode().split("/machine/peripheral/device-")[1:]
+        listing = monitor.answer().decode()
+    devices = listing.split("/machine/peripheral/device-")[1:]
+    # The limits of an unplugged disk would be taken for those of the disk before it.
+    assert listing.count("Cache mode:") <= len(devices), f"an unplugged disk is open:\n{listing}"
     return {
         device.partition("/")[0]: Limits(int(found[2]), int(found[1]))
         for device in devices
