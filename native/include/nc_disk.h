@@ -23,7 +23,8 @@ int nc_disk_receive_file(int wire, int file, uint64_t offset, uint64_t length, i
 int nc_disk_hash_file(struct nc_sha256 *hash, int file, uint64_t offset, uint64_t length,
                       struct nc_err *err);
 
-/* One end of a replication round; orchestration/availability/replication/frames.py describes the stream.
+/* One end of a replication round. The stream is described in
+ * orchestration/availability/replication/frames.py.
  *
  * NBD sockets have completed their handshake, with structured replies and, at the receiver, the
  * context base:allocation. After an error, they and the round can only be closed. */
