@@ -95,7 +95,7 @@ def test_a_running_machine_goes_to_another_node_and_back_and_a_node_is_drained(
     # From here on it has a replica, on whichever node it is not.
     one.run("vm", "edit", "web", "--replicate", "5m", "--on-host-shutdown", "migrate")
     wait_until(lambda: one.ask("vms/web")["replica"]["node"], every=0.2)
-    assert re.search(r"web +node-a +waits +node-b +the last ", two.run("cluster", "status"))
+    assert re.search(r"web +node-a +waits +node-b +- +the last ", two.run("cluster", "status"))
     assert "possible_loss" in two.run("vm", "show", "web")
     assert "node-a" in one.run("replica", "list", "--node", "node-b")
 

@@ -230,8 +230,8 @@ async def test_a_late_rollback_spares_the_disk_of_a_vm_that_has_left(host, other
         await move(parts, "other")
         [new] = vm_named(parts.inventory, "db").disks
         await parts.inventory.drop(vm.id)  # as when another node has recovered it
-        moves = parts.disk_moves.move.__self__
-        await moves._settle_disk(SettleDisk(id=vm.id, old=vm.disks[0], new=new, qemu=None))
+        rollback = SettleDisk(id=vm.id, old=vm.disks[0], new=new, qemu=None)
+        await parts.disk_moves._settle_disk(rollback)
         assert (other / new.file).exists()
 
 

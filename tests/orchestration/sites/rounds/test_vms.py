@@ -331,7 +331,7 @@ async def test_edits_wait_for_the_tasks_of_a_round_or_a_backup(host, name):
             nursery.start_soon(a.temporary_snapshots.create, vm, name, "", "", hold)
             await begun.wait()
             nursery.start_soon(a.vms.edit, EditVm(vm="db", description="edited"))
-            nursery.start_soon(ports.change, "db", lambda vm: vm.model_copy(update={"cpus": 2}))
+            nursery.start_soon(ports.change, vm.id, lambda vm: vm.model_copy(update={"cpus": 2}))
             await trio.testing.wait_all_tasks_blocked()
             released.set()
         await idle(a)
