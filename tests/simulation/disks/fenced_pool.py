@@ -2,11 +2,27 @@
 
 from __future__ import annotations
 
+import contextlib
+import errno
+import os
+from contextvars import ContextVar
 from pathlib import Path
 
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage.directory.driver import DirectoryDriver
+from novacron.vm.storage.volumes import directory_of
 from novacron.vm.storage.writers import Writers
+
+_CONDITIONS = ContextVar("conditions", default=())
+"""A VM's directory, its index, and the generation for which the caller changes that directory."""
+
+
+def check_change(*paths):
+    """Raise OSError if the pool refuses to rename or delete *paths*, however late it is asked."""
+    for directory, index, generation in _CONDITIONS.get():
+        is_affected = any(str(path).startswith(f"{directory}/") for path in paths)
+        if is_affected and index["generation"] > generation:
+            raise OSError(errno.ECANCELED, os.strerror(errno.ECANCELED))
 
 
 class FencedDriver(DirectoryDriver):
@@ -51,6 +67,17 @@ class FencedWriters(Writers):
         for file in self._files():
             if file.program in self._index["qemus"] and file.mount is not self._mount:
                 file.is_rejected = True
+
+    @contextlib.asynccontextmanager
+    async def as_owner(self, vm):
+        await self._read_as_owner(vm)
+        directory = self._mount.server.path / directory_of(vm.id)
+        condition = directory, self._index, vm.current_generation()
+        token = _CONDITIONS.set((*_CONDITIONS.get(), condition))
+        try:
+            yield
+        finally:
+            _CONDITIONS.reset(token)
 
     async def register(self, vm):
         await self._read_as_owner(vm)

@@ -11,10 +11,12 @@ import io
 import os
 
 from novacron.units import TIB
+from tests.simulation.disks.fenced_pool import check_change
 from tests.simulation.disks.layers import PAGE_BYTES
 from tests.simulation.disks.mounts import Hung
 
-_BY_PATH = "stat lstat access listdir scandir rmdir rename replace unlink remove link chmod"
+_BY_PATH = "stat lstat access listdir scandir rmdir link chmod"
+_CHANGES = "rename replace unlink remove"
 
 
 def replacements(troubled_mount):
@@ -29,9 +31,11 @@ def replacements(troubled_mount):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), os.fspath(path))
         return mount
 
-    def guarded(function, *, creates=False):
+    def guarded(function, *, creates=False, changes=False):
         def call(path=".", *arguments, **options):
             enter(path, creates=creates)
+            if changes:
+                check_change(path, *arguments)
             return function(path, *arguments, **options)
 
         return call
@@ -56,6 +60,8 @@ def replacements(troubled_mount):
 
     for name in _BY_PATH.split():
         yield os, name, guarded(getattr(os, name))
+    for name in _CHANGES.split():
+        yield os, name, guarded(getattr(os, name), changes=True)
     yield os, "mkdir", guarded(os.mkdir, creates=True)
     yield os, "open", guarded_open_descriptor
     yield os, "statvfs", statvfs

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -13,8 +14,10 @@ from hypothesis import strategies as st
 
 from novacron.vm.storage import qcow2
 from novacron.vm.storage.directory import disk_locks, nfs_mounts
+from novacron.vm.storage.pool import Pool
 from tests.simulation.disks import ledger
 from tests.simulation.disks.bare import bare_storage, create_disk, start_qemu
+from tests.simulation.disks.fenced_pool import FencedWriters
 from tests.simulation.disks.layers import BlockError
 from tests.simulation.disks.mounts import Hung
 from tests.simulation.disks.storage import LEASE_SECONDS
@@ -181,6 +184,21 @@ async def test_the_deletion_of_a_file_in_use_loses_writes(autojump_clock, tmp_pa
         disk.with_name(name).unlink()
         await qemu.guest_write()
         assert f"its file {name} is missing" in only_violation(storage)
+
+
+async def test_a_fenced_pool_refuses_a_former_owners_deletion(autojump_clock, tmp_path):
+    def at(generation):
+        return SimpleNamespace(id="0a", name="db", current_generation=lambda: generation)
+
+    async with bare_storage(tmp_path, ceph="fenced") as storage:
+        pool = Pool("ceph", tmp_path / "ceph")
+        first, second = (create_disk(pool.vms / "0a" / name) for name in ("a.qcow2", "b.qcow2"))
+        writers = FencedWriters(storage, pool, "0a")
+        async with writers.as_owner(at(1)):
+            first.unlink()
+            await writers.fence_other_nodes(at(2))
+            with pytest.raises(OSError, match="Operation canceled"):
+                second.unlink()
 
 
 async def test_a_hung_mount_stops_only_its_own_hosts_calls(autojump_clock, tmp_path):
