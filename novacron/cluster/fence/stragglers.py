@@ -41,6 +41,7 @@ class Stragglers:
         self._waited_seconds: dict[tuple[str, Revision], float] = {}
         self._polled_at = self._gap_at = self._returned_at = -math.inf
         self._limit_seconds = MAX_WAIT_SECONDS
+        self._was_outage = False
 
     def seconds_left(self, key: str, now: float) -> float:
         """Return for how long an awaited heartbeat is still awaited at most."""
@@ -63,7 +64,9 @@ class Stragglers:
         """
         gap, self._polled_at = now - self._polled_at, now
         limit = self._limit_seconds = max_wait_seconds(nodes)
-        passed = 0.0 if is_outage else min(gap, max(LEASE_SECONDS, GAP_SHARE * limit))
+        # Right after a stall of the voters, one poll finds most nodes silent. That stall counts.
+        is_paused, self._was_outage = is_outage and self._was_outage, is_outage
+        passed = 0.0 if is_paused else min(gap, max(LEASE_SECONDS, GAP_SHARE * limit))
         waited = self._waited_seconds = {
             (key, one): seconds + passed
             for (key, one), seconds in self._waited_seconds.items()

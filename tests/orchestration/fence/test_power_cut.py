@@ -157,3 +157,12 @@ def test_a_lasting_overload_does_not_delay_a_takeover_for_ever():
     for second in range(int(MAX_WAIT_SECONDS) + 1):
         stragglers.observe(second, {"a": Revision(1, 1)}, 100, is_outage=False, is_overload=True)
         assert ("a" in stragglers.awaited) == (second < MAX_WAIT_SECONDS)
+
+
+def test_a_stall_counts_as_waited_although_most_nodes_look_silent_right_after_it():
+    stragglers = Stragglers()
+    for second in (one for one in range(29) if one % 7 < 3):
+        stragglers.observe(
+            second, {"a": Revision(1, 1)}, 3, is_outage=second % 7 == 0, is_overload=True
+        )
+        assert ("a" in stragglers.awaited) == (second < max_wait_seconds(3))

@@ -50,7 +50,7 @@ def stored_lease_seconds(world, node):
     return parse_lease_seconds(world.memory.entries[HEARTBEAT_PREFIX + node.id].value)
 
 
-@pytest.mark.parametrize(("nodes", "within"), [(3, 40), (5, 45), (7, 70)])
+@pytest.mark.parametrize(("nodes", "within"), [(3, 35), (5, 40), (7, 60)])
 @pytest.mark.parametrize(("stall", "period"), [(3.5, 7), (4.5, 7), (5, 7), (6, 10)])
 def test_slow_voters_delay_a_small_cluster_by_seconds_and_cost_no_living_node_its_vm(
     nodes, within, stall, period
@@ -107,20 +107,17 @@ def test_elections_do_not_restart_the_long_lease():
         assert await world.all_run(20)
 
 
-def test_a_jump_of_the_observers_clocks_expires_no_lease():
+def test_jumps_of_an_observers_clock_expire_no_lease():
     world = quick_world()
-    *observers, silent = world.nodes
+    observer, _, silent = world.nodes
 
     @world.play
     async def story(nursery):
         silent.messages = 0
-        for _ in range(2):
-            await trio.sleep(2)
-            for node in observers:
-                node.ahead += 7
-        assert await world.all_run(0.1)
-        await trio.sleep(4)
-        assert not world.taken_from
+        while silent.failover.has_lease():
+            assert not observer.failover.detector.silent_heartbeat(silent.id)
+            observer.ahead += 7
+            await trio.sleep(1.1)
 
 
 @pytest.mark.parametrize("messages", [math.inf, *range(0, 24, 2)])
