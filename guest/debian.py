@@ -99,7 +99,7 @@ def _build_image(folder: Path, report: Callable[[str], None]) -> None:
         "--variant=minbase",
         f"--include={','.join(PACKAGES)}",
         *(f"--dpkgopt=path-exclude={path}" for path in EXCLUDED_PATHS),
-        _host_debian_suite(),
+        host_debian_suite(),
         str(root),
     )
     for name, text in FILES.items():
@@ -136,7 +136,7 @@ def _build_image(folder: Path, report: Callable[[str], None]) -> None:
     image.replace(IMAGE)
 
 
-def _host_debian_suite() -> str:
+def host_debian_suite() -> str:
     found = re.search(r"^VERSION_CODENAME=(\w+)", Path("/etc/os-release").read_text(), re.MULTILINE)
     return found[1] if found else "stable"
 
