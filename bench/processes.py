@@ -122,6 +122,10 @@ class MeasuredProcess:
         self.kill()
         self._output.close()
 
+    @property
+    def pid(self) -> int:
+        return self._process.pid
+
     def kill(self) -> None:
         """Kill the process and every descendant still in its process group."""
         # Until the process is reaped, its PID and group id cannot be reused.

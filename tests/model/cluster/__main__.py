@@ -63,6 +63,7 @@ def run(
             host.plant = plant
         steps = steps_type(site, only)
         steps.populate(is_large=is_large)
+        print("the faults begin", flush=True)  # `python -m bench faults` counts from here.
         for seed in count(first_seed):
             run_example(FaultMachine, steps, seed, faults)
             if steps.done >= faults:

@@ -1,0 +1,1 @@
+"""The cost of a simulated fault and of a real one."""
