@@ -26,7 +26,7 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Install system packages before the targets that need them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-nfs test-san test-guest test-host test-matrix soak bench lint lint-provider provider format native-test fuzz docs docs-provider manual lock wheel wheel-client deb deb-client deb-test-guest repository clean
+.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-nfs test-san test-guest test-host test-matrix simulate soak bench lint lint-provider provider format native-test fuzz docs docs-provider manual lock wheel wheel-client deb deb-client deb-test-guest repository clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.12]'
@@ -130,7 +130,13 @@ test-matrix: export HOST_SUITE ?= trixie
 test-matrix: packages develop ## Like test-host on Debian 13, with a Debian guest, upgrades and KVM (as root).
 	$(pytest_on_hosts)
 
-soak: packages develop ## Run all repetitions and the tests of the benchmarks, and kill nodes and VMs by the hundred. ARGS="--restarts 100 --starts 300".
+simulate: develop ## Let faults strike a simulated cluster, on a fresh seed. ARGS="--faults 500".
+	@exec $(BIN)/python -m tests.simulation --jobs $$(nproc) $(ARGS)
+
+soak: packages develop ## Run 2,000 simulated faults, all repetitions, fio and stressapptest in a guest, and the tests of the benchmarks, and kill nodes and VMs by the hundred. ARGS="--restarts 100 --starts 300".
+	@tests/install-packages --only mmdebstrap:mmdebstrap
+	@$(MAKE) simulate ARGS="--faults 2000"
+	@$(MAKE) simulate ARGS=--plants
 	@$(MAKE) native-test fuzz ARGS=
 	@KILLS=50 $(BIN)/python -m pytest -q -n $(JOBS) $$(grep -rlE 'tests\.sampling|"KILLS"' tests --include='test_*.py')
 	@exec $(BIN)/python -m tests.guest.soak $(ARGS)

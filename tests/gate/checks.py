@@ -9,7 +9,7 @@ from tests.gate import budget
 from tests.gate.selection import Selection
 
 ALWAYS = "lint", "provider", "quick", "qemu10", "hosts"
-LINT, PROVIDER, QUICK, QEMU10, HOSTS, NATIVE = WHOLE = *ALWAYS, "native"
+LINT, PROVIDER, QUICK, QEMU10, HOSTS, NATIVE, SIMULATION = WHOLE = *ALWAYS, "native", "simulation"
 
 LAB = "tests/lab/guest/"
 _LAB_RUNNERS = "tests/lab/machine/__main__.py", "tests/lab/prepare"

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
-from tests.gate.checks import HOSTS, LAB, LINT, NATIVE, PROVIDER, QEMU10, QUICK, WHOLE
+from tests.gate.checks import HOSTS, LAB, LINT, NATIVE, PROVIDER, QEMU10, QUICK, SIMULATION, WHOLE
 from tests.gate.stages import Stage, Stages
 
 MAKE = "make", "--no-print-directory"
@@ -21,13 +21,17 @@ PACKAGES = (
 # `make soak` injects three times as many faults, and fuzzes five times as many inputs.
 SANITIZERS = *MAKE, "-C", "native/tests", "sanitize", "thread", "FAULTS=500"
 FUZZERS = *MAKE, "-C", "native/fuzz", "RUNS=100000", "JOBS=1"
+# It draws a fresh seed, and prints it.
+SIMULATE = *MAKE, "simulate", "ARGS=--faults 500"
 
 _LAB_STAGE = "Tests in the guest kernel"
 _SANITIZER_STAGE = "C tests under the sanitizers"
 _QUICK_STAGE = "Quick tests"
 _HOSTS_STAGE = "Installed hosts"
 _QEMU10_STAGE = "Disks and migration on QEMU 10"
+_SIMULATION_STAGE = "Simulated faults on a fresh seed"
 _CHECKS_OF = {
+    _SIMULATION_STAGE: [SIMULATION],
     _SANITIZER_STAGE: [NATIVE],
     _QUICK_STAGE: [QUICK],
     _QEMU10_STAGE: [QEMU10],
@@ -91,6 +95,8 @@ class Run:
         if QEMU10 in self._chosen:
             passed = stages.run(_QEMU10_STAGE, *MAKE, "test-qemu10", f"OPTIONS={COSTS}")
             self._judge(passed, QEMU10)
+        if SIMULATION in self._chosen:
+            self._judge(stages.run(_SIMULATION_STAGE, *SIMULATE), SIMULATION)
         if self._slow:
             self._run_slow_tests()
 

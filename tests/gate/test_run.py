@@ -21,7 +21,7 @@ TEST_TARGETS = {"test", "test-qemu10", "test-host"}
 NOTE = "\t@echo $@ >>$$NOTES; test ! -e $$NOTES.$@\n"
 SAMPLE = {
     ".gitignore": ".lab/\n.venv/\n__pycache__/\n",
-    "Makefile": f"develop lab lint provider lint-provider test test-qemu10 test-host test-lab:\n{NOTE}"
+    "Makefile": f"develop lab lint provider lint-provider test test-qemu10 test-host test-lab simulate:\n{NOTE}"
     "test-slow:\n\t@.venv/bin/python -m pytest -q -n 1 --suite slow $(OPTIONS)\n",
     "native/tests/Makefile": f"sanitize thread:\n{NOTE}",
     "native/fuzz/Makefile": f"fuzz:\n{NOTE}",
@@ -76,6 +76,7 @@ def test_a_full_run_goes_on_after_a_fix_and_then_spares_unchanged_tests(checkout
     assert (status, checkout.base()) == (1, None)
     assert "== FAILED: tests/test_b.py\n" in output
     assert targets >= {"lint", "test", "test-qemu10", "test-host", "sanitize", "thread", "fuzz"}
+    assert "simulate" in targets
 
     commit(checkout, **{"tests/test_b.py": "def test_b(): pass\n"})
     status, output, targets = gate(checkout, "--all", "rest")
@@ -118,7 +119,8 @@ def test_an_affected_test_over_the_budget_is_left_to_the_full_run(checkout):
 
 
 @pytest.mark.parametrize(
-    "target", ["develop", "lint", "lint-provider", "sanitize", "fuzz", *sorted(TEST_TARGETS)]
+    "target",
+    ["develop", "lint", "lint-provider", "sanitize", "fuzz", "simulate", *sorted(TEST_TARGETS)],
 )
 def test_a_failed_stage_fails_the_gate_and_keeps_the_base(checkout, target):
     commit(checkout, **{"tests/test_b.py": "def test_b(): pass\n"})
