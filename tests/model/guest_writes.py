@@ -97,9 +97,10 @@ def enforced_limits(monitor_path: str) -> dict[str, Limits]:
     with closing(Monitor(monitor_path)) as monitor:
         monitor.type("info block\n")
         listing = monitor.answer().decode()
-    devices = listing.split("/machine/peripheral/device-")[1:]
     # The limits of an unplugged disk would be taken for those of the disk before it.
-    assert listing.count("Cache mode:") <= len(devices), f"an unplugged disk is open:\n{listing}"
+    unplugged = [one for one in listing.split("\r\n\r\n") if one and "Attached to:" not in one]
+    assert not any("I/O throttling" in one for one in unplugged), f"still open: {unplugged}"
+    devices = listing.split("/machine/peripheral/device-")[1:]
     return {
         device.partition("/")[0]: Limits(int(found[2]), int(found[1]))
         for device in devices
