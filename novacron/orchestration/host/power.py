@@ -25,6 +25,7 @@ from novacron.orchestration.host.run_state import Phase, RunState
 from novacron.orchestration.host.run_table import RunTable
 from novacron.orchestration.host.shutdown_hold import HOLD_REASON, ShutdownHold
 from novacron.orchestration.host.state_saver import StateSaver
+from novacron.orchestration.host.supervision import Supervision
 from novacron.pacing import clock, stalls
 from novacron.tasks.queue import Tasks
 from novacron.units import VmId
@@ -79,6 +80,7 @@ class VmPower:
         self._nursery: trio.Nursery | None = None
         self.connect_port = Ports(context.hooks).connect
         self._states = RunTable()
+        self._supervision = Supervision()
         self.hold = ShutdownHold(self._states)
         self.claims = DiskClaims(inventory, tasks, context.hooks, self._states)
         self._missing_locks = MissingLocks(inventory, pools, tasks, self._states)
@@ -324,7 +326,7 @@ class VmPower:
     ) -> None:
         assert self._nursery is not None
         state = self._states.apply(guest.id, step, guest)
-        self._nursery.start_soon(self._supervise, guest, state.launches)
+        self._nursery.start_soon(self._supervision.run, self._supervise, guest, state.launches)
         vm = self._inventory.vms.get(guest.id)
         if vm is not None and vm.taken is not None and not vm.taken.locks:
             self._nursery.start_soon(self._missing_locks.acquire_when_free, guest)
@@ -517,7 +519,7 @@ class VmPower:
             await _shut_down(guest, timeout_seconds, should_force)
         await trio.lowlevel.checkpoint_if_cancelled()
         # A rollback would take a QEMU that is still exiting for a running VM, and not start it.
-        with trio.CancelScope(shield=True):
+        async with self._supervision.wait(vm.name, shield=True):
             if guest.is_frozen:
                 try:
                     self.fence.deadline(vm.id, vm.name)
@@ -528,7 +530,8 @@ class VmPower:
                 await guest.terminate()
             with stalls.move_on_after(SETTLE_SECONDS):
                 await guest.settled.wait()
-        await guest.settled.wait()
+        async with self._supervision.wait(vm.name):
+            await guest.settled.wait()
 
     async def _guest_to_stop(self, vm: Vm) -> Guest | None:
         """Return the guest to stop, adopting any unsupervised QEMU left by a cancelled start."""

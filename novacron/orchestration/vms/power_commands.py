@@ -272,6 +272,12 @@ class VmPowerCommands:
                 f"{context.task.subject} has migrated to another node and may be running there",
                 remedy=f"repeat the stop: novacron vm stop --force {context.task.subject}",
             )
+        elif not any(task.holding.may_lack_files for task in earlier):
+            raise VmConflictError(
+                f"{context.task.subject} has left this node and may be running on another",
+                why="it has failed over, unless it was deleted",
+                remedy=f"repeat the stop: novacron vm stop --force {context.task.subject}",
+            )
         else:
             await context.commit(result={"id": id, "name": context.task.subject})
 

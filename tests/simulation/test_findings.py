@@ -1,0 +1,51 @@
+"""Faults of the product that a seed has uncovered, each reduced to its order of events."""
+
+from __future__ import annotations
+
+import trio
+
+from tests.simulation import facts
+from tests.simulation.calls import call
+from tests.simulation.qemu.test_in_cluster import protected_vm
+from tests.simulation.world import simulate
+
+
+def is_in(function):
+    """Return a condition for ``world.strike``: a task waits inside the function of that name."""
+    return lambda process, task: any(
+        frame.f_code.co_name == function for frame, _ in task.iter_await_frames()
+    )
+
+
+def only_ceph(world):
+    world.shared_pools = {"ceph": "fenced"}
+
+
+def test_a_forced_stop_fails_if_its_vm_has_failed_over_meanwhile():
+    async def scenario(world):
+        host = world.hosts[0]
+        vm = await protected_vm(world, host)
+        world.strike(host.freeze_node, where=is_in("terminate"))
+        world.scheduler.call_later(30, host.thaw_node)
+        started = await call(host, "vm.stop", vm=vm.id, force=True)
+        task = await host.boot.call(host.boot.parts.tasks.wait_ended, started["task"]["id"])
+        await trio.sleep(5)
+        return task.state, len(facts.guest_hosts(world, vm.id))
+
+    assert simulate(scenario, seed=1, prepare=only_ceph) == ("failed", 1)
+
+
+def test_a_node_stops_promptly_while_a_migration_removes_its_copy():
+    async def scenario(world):
+        source, destination, _ = world.hosts
+        vm = await protected_vm(world, source)
+        boot = source.boot
+        world.strike(boot.request_stop, where=is_in("remove_copy"))
+        await call(source, "vm.migrate", vm=vm.id, to=destination.name)
+        await boot.process.wait_ended()
+        await source.start_node()
+        await trio.sleep(20)
+        hosts = [host.name for host, _ in facts.qemus_of(world, vm.id)]
+        return boot.exit_code, hosts, facts.has_record(source, vm.id)
+
+    assert simulate(scenario, seed=1) == (0, ["n2"], False)
