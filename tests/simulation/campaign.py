@@ -54,8 +54,9 @@ def run_world(plan, *, prints_trace=False):
     try:
         return simulate(scenario, seed=plan.seed, nodes=plan.nodes, voters=voters, prepare=prepare)
     except SimulationError as exc:
-        *story, last = str(exc).splitlines()
-        return Outcome(violation=Violation("crash", last, story))
+        lines = str(exc).splitlines()
+        what = next(line for line in reversed(lines) if line.strip(" +-|")).strip(" |")
+        return Outcome(violation=Violation("crash", what, lines))
 
 
 def run_worlds(plans, jobs=1, *, prints_trace=False):

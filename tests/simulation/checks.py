@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 
 from tests.simulation import facts
 from tests.simulation.calls import REFUSALS, call, list_vms
 from tests.simulation.disks import copies
+
+THAW_SECONDS = 0.01
+"""After a whole host has stood still, a guest may run until the launcher gets its turn. The manual
+promises only that the pool rejects its writes, which the ledger checks."""
 
 
 class Safety:
@@ -14,6 +19,9 @@ class Safety:
 
     def __init__(self, world, workload, report):
         self._world, self._workload, self._report = world, workload, report
+        self._thawed_at = dict.fromkeys(world.hosts, -math.inf)
+        for host in world.hosts:
+            host.on_thaw.append(lambda host=host: self._thawed_at.update({host: world.now}))
         world.trace.listeners.append(self._on_event)
 
     def _on_event(self, event):
@@ -29,7 +37,8 @@ class Safety:
         """The ledger judges the disks. This also covers a replica, whose disks are others."""
         running = {}
         for host in self._world.hosts:
-            for qemu in host.qemu.qemus() if host.can_run else ():
+            is_judged = host.can_run and self._world.now > self._thawed_at[host] + THAW_SECONDS
+            for qemu in host.qemu.qemus() if is_judged else ():
                 if qemu.runs_guest and running.setdefault(qemu.vm_id, host) is not host:
                     places = f"{running[qemu.vm_id]} and on {host}"
                     self._report("two writers", f"the guest of {qemu.name} runs on {places}")

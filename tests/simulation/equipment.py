@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.simulation import bridges
 from tests.simulation.disks import wiring as disks
 from tests.simulation.qemu import wiring as qemu
 
@@ -10,12 +11,14 @@ def equip_world(world):
     """Called once, when the hosts exist and before any of them is equipped."""
     disks.equip_world(world)
     qemu.equip_world(world)
+    bridges.equip_world(world)
 
 
 def equip_host(host):
     """Called once for each host, before it is first powered on."""
     disks.equip_host(host)
     qemu.equip_host(host)
+    bridges.equip_host(host)
 
 
 def equip_boot(boot):

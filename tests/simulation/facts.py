@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 
+from tests.simulation.bridges import BRIDGE
+
 
 def qemus_of(world, vm_id):
     """Return the host and the process of each living QEMU of a VM."""
@@ -27,8 +29,13 @@ def is_in_touch(host):
     return is_awake(host) and host.world.voters.reaches_quorum(host)
 
 
-def has_pool(host, pool):
-    return host.world.storage.is_usable(pool, host.name)
+def has(host, need):
+    """Return whether the host can use *need*, which is a pool or the bridge."""
+    return host.has_uplink if need == BRIDGE else host.world.storage.is_usable(need, host.name)
+
+
+def shared_needs(world):
+    return [*world.storage.servers, BRIDGE]
 
 
 def has_record(host, vm_id):

@@ -315,6 +315,17 @@ class HangServer(Fault):
         self.world.storage.heal(self._pool, self.host.name)
 
 
+class LoseUplink(Fault):
+    name, weight, is_harmless = "lost_uplink", 1, True
+
+    def begin(self):
+        self.host.has_uplink = False
+        return f"the guests' link of {self.host} loses its carrier"
+
+    async def end(self):
+        self.host.has_uplink = True
+
+
 class FillPool(Fault):
     name, is_harmless, max_seconds = "full_pool", True, 20.0
 

@@ -6,6 +6,7 @@ causes are read from the world, so that neither a constant nor a decision of the
 
 from __future__ import annotations
 
+import itertools
 import math
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -22,6 +23,7 @@ OVERLOAD_MEMORY_SECONDS = 120.0
 HOST_FAULT_SECONDS = 35.0
 COMMON_FAULT_SECONDS = 180.0
 START_ORDER_SECONDS = 120.0
+NO_HOST = "no fit host"
 KEEP_FAILOVER = {"clone", "backup", "export", "snapshot", "delete_snapshot", "migrate"}
 """A running VM stays protected during these operations, whatever its node shows meanwhile."""
 
@@ -63,8 +65,9 @@ class Liveness:
         self._stopped_at = {}
         """When each host's node was stopped cleanly, until it shows a VM as protected again."""
         self._lacked_at = {}
-        """By host and pool, the beginning and the end of the last time without that pool."""
-        self._booted_at = dict.fromkeys(world.hosts, 0.0)
+        """By host and pool or bridge, the beginning and the end of the last time without that."""
+        self._booted_at = dict.fromkeys(world.hosts, world.now)
+        """When each node was last seen starting."""
 
     def is_down(self, vm):
         return self._world.now - self._watched[vm].ran_at > PROGRESS_SECONDS
@@ -80,6 +83,12 @@ class Liveness:
         seen = self._watched[vm]
         is_owed = vm.should_run and seen.is_protected and self.is_down(vm)
         return is_owed and (seen.wait is None or seen.wait.has_end)
+
+    def long_wait(self, vm):
+        """Return the kind of wait that has kept the VM down for longer than a lease and a start."""
+        seen = self._watched[vm]
+        is_long = self._world.now - seen.ran_at > 2 * LEASE_SECONDS and seen.is_protected
+        return seen.wait.kind if is_long and seen.wait and seen.wait.kind != NO_HOST else ""
 
     def note_clean_stop(self, host):
         self._stopped_at[host] = self._world.now, host.boot
@@ -104,15 +113,15 @@ class Liveness:
         for host in world.hosts:
             if host.boot is None or not host.boot.is_ready:
                 self._booted_at[host] = now
-            for pool in world.storage.servers:
-                if host.is_on and not facts.has_pool(host, pool):
-                    since, until = self._lacked_at.get((host, pool), (now, now))
-                    self._lacked_at[host, pool] = since if now - until < 1 else now, now
+            for need in facts.shared_needs(world):
+                if host.is_on and not facts.has(host, need):
+                    since, until = self._lacked_at.get((host, need), (now, now))
+                    self._lacked_at[host, need] = since if now - until < 1 else now, now
 
     def _observe_vm(self, vm, seen):
         now, written = self._world.now, self._world.storage.ledger.confirmed(vm.id)
         hosts = facts.guest_hosts(self._world, vm.id)
-        if written != seen.written and hosts:
+        if written != seen.written and hosts and (not vm.bridge or hosts[0].has_uplink):
             if self.is_down(vm) and seen.is_protected and vm.should_run and seen.host not in hosts:
                 self.delays.append(now - max(seen.ran_at, seen.waited_at))
             seen.written, seen.ran_at, seen.host, seen.wait = written, now, hosts[0], None
@@ -160,10 +169,10 @@ class Liveness:
         if self._outage_at == now:
             return Wait("silent_nodes", has_end=False)
         if not any(self._is_fit(host, vm, seen) for host in self._in_touch):
-            return Wait("no fit host", has_end=False)
+            return Wait(NO_HOST, has_end=False)
         if any(now < at + PLANNED_STOP_SECONDS for at, _ in self._stops_of_holders(vm, seen)):
             return Wait("planned_stop", has_end=False)
-        if wait := self._wait_for_host_fault(vm, seen):
+        if wait := self._wait_for_host_fault(vm):
             return wait
         if vm.after is not None and self._awaits(vm.after, seen):
             return Wait("start_order")
@@ -176,7 +185,7 @@ class Liveness:
         return None
 
     def _is_fit(self, host, vm, seen):
-        if not facts.has_pool(host, vm.pool) or not facts.has_pool(host, LOCAL):
+        if not all(facts.has(host, need) for need in (*vm.needs, LOCAL)):
             return False
         if vm.has_replica:
             return host is seen.host or host.name == seen.holder
@@ -187,17 +196,21 @@ class Liveness:
         found = self._stopped_at.items()
         return [stop for host, stop in found if host is seen.host or host not in self._in_touch]
 
-    def _wait_for_host_fault(self, vm, seen):
-        """The node that has the VM keeps its heartbeat, but lacks the pool."""
+    def _wait_for_host_fault(self, vm):
+        """The node that has the VM keeps its heartbeat, but lacks its pool or its link."""
         now = self._world.now
-        for host in self._in_touch:
-            if not facts.has_record(host, vm.id) or facts.has_pool(host, vm.pool):
+        for host, need in itertools.product(self._world.hosts, vm.needs):
+            is_its_node = host in self._in_touch and facts.has_record(host, vm.id)
+            if not is_its_node or facts.has(host, need):
                 continue
-            if vm.pool == LOCAL:
-                return Wait("no fit host", has_end=False)
-            since, _ = self._lacked_at[host, vm.pool]
-            others = (end for (one, pool), (_, end) in self._lacked_at.items() if one is not host)
-            doubt_at = max([self._booted_at[host], *others])
+            if need == LOCAL:
+                return Wait(NO_HOST, has_end=False)
+            since, _ = self._lacked_at[host, need]
+            lacks = self._lacked_at.items()
+            others = (end for (one, what), (_, end) in lacks if one is not host and what == need)
+            # A node that finds the fault right after its start cannot tell who else has had it.
+            is_new = self._booted_at[host] > since - HOST_FAULT_SECONDS
+            doubt_at = max([self._booted_at[host] if is_new else -math.inf, *others])
             if now < doubt_at + COMMON_FAULT_SECONDS + HOST_FAULT_SECONDS:
                 return Wait("host_fault", has_end=False)
             if now < max(since, self._returned_at) + HOST_FAULT_SECONDS:

@@ -30,7 +30,7 @@ class Restraint:
             for host in (world.hosts if is_calm else ())
             for qemu in host.qemu.qemus()
             if qemu.is_stopped and facts.is_in_touch(host)
-            if all(facts.has_pool(host, pool) for pool in world.storage.servers)
+            if all(facts.has(host, pool) for pool in world.storage.servers)
         }
         for qemu, since in self._frozen_since.items():
             if world.now - since > FROZEN_SECONDS:

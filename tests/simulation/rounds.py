@@ -10,10 +10,11 @@ import trio
 
 from novacron.orchestration.fence.keys import TAKEN_PREFIX
 from tests.simulation import checks, facts, story
+from tests.simulation.attendance import check_waits_shown, confirm_off
 from tests.simulation.calls import REFUSALS, serve_forwarded_calls
-from tests.simulation.confirmations import confirm_off
 from tests.simulation.faults import FAULTS, is_in_queue
 from tests.simulation.liveness import LEASE_SECONDS, Liveness
+from tests.simulation.nights import check_schedule
 from tests.simulation.restraint import Restraint
 from tests.simulation.workload import STEPS, Workload
 
@@ -22,7 +23,7 @@ RECOVERY_SECONDS = 300.0
 IDLE_SHARE = 0.15
 SECOND_FAULT_SHARE = 0.35
 HELD_SHARE = 0.5
-CONFIRMED_SHARE = 0.6
+ATTENDED_SHARE = 0.6
 BRIEF_SECONDS = ((0.0, 4.0), (8.0, 16.0), (8.0, 16.0), (18.0, 26.0))
 """A fault ends early, or about when the others take over, or about when a fence ends."""
 TAKEOVER_STEPS = 400
@@ -78,6 +79,8 @@ class Rounds:
             is_double = left > 1 and self._random.random() < SECOND_FAULT_SHARE
             await self._play_round(is_double)
             await self._recover()
+        self._first_event = len(self._world.trace.events)
+        await check_schedule(self._world, self._workload, self._report)
         self._finish()
 
     def _finish(self, violation=None):
@@ -182,14 +185,13 @@ class Rounds:
 
     async def _see_through(self, blow, blows):
         """Let a fault last for a moment, or until every VM that can do so runs again."""
-        fault, random = blow.fault, self._random
         if not blow.struck.is_set():
             await self._strike_second(blow)
-        began = self._world.now
-        blow.is_held = random.random() < HELD_SHARE or fault.has_sequel
+        fault, random, began = blow.fault, self._random, self._world.now
+        is_held = random.random() < HELD_SHARE or fault.has_sequel
         async with trio.open_nursery() as nursery:
             nursery.start_soon(fault.last)
-            if blow.is_held:
+            if is_held:
                 await self._hold(blow, blows)
             else:
                 await trio.sleep(
@@ -242,12 +244,21 @@ class Rounds:
             await fault.wait_for_sequel()
             await trio.sleep(LEASE_SECONDS + 1)
             await self._wait_for_failovers()
-            is_alone = self._liveness.faults == [fault] and all(
-                one.struck.is_set() for one in blows
-            )
-            if is_alone and not fault.host.is_on and self._random.random() < CONFIRMED_SHARE:
-                await confirm_off(self._world, self._workload, fault.host, self._report)
-                await self._wait_for_failovers()
+            if self._liveness.faults == [fault] and all(one.struck.is_set() for one in blows):
+                await self._attend(fault)
+
+    async def _attend(self, fault):
+        """Do what an operator does about the VMs that are still down during the only fault."""
+        world, workload, liveness = self._world, self._workload, self._liveness
+        if self._random.random() > ATTENDED_SHARE:
+            return
+        if any(vm.should_run and vm.fails_over and liveness.is_down(vm) for vm in workload.vms):
+            await trio.sleep(LEASE_SECONDS)
+        if others := [host for host in fault.others if facts.is_in_touch(host)]:
+            await check_waits_shown(world, workload, liveness, others[0], self._report)
+        if not fault.host.is_on:
+            await confirm_off(world, workload, fault.host, self._report)
+        await self._wait_for_failovers()
 
     async def _wait_for_failovers(self):
         while any(map(self._liveness.is_due, self._workload.vms)):
@@ -271,4 +282,3 @@ class Rounds:
 class _Blow:
     fault: object
     struck: trio.Event = field(default_factory=trio.Event)
-    is_held: bool = False

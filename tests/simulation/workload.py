@@ -7,6 +7,7 @@ import itertools
 from dataclasses import dataclass, field
 
 from novacron.units import MIB
+from tests.simulation.bridges import BRIDGE
 from tests.simulation.calls import OPERATOR, call, ready_boot, run_task
 from tests.simulation.disks import copies
 
@@ -23,6 +24,7 @@ class Vm:
     pool: str
     fails_over: bool = True
     after: Vm | None = None
+    bridge: str | None = None
     id: str = ""
     should_run: bool | None = True
     """None from the beginning of a start or a stop until the operator knows its outcome."""
@@ -30,6 +32,10 @@ class Vm:
     """Where the VM was when the cluster had last recovered."""
     snapshots: set[str] = field(default_factory=set)
     """Those that were confirmed, and that nobody has asked to delete."""
+
+    @property
+    def needs(self):
+        return [self.pool, self.bridge] if self.bridge else [self.pool]
 
     @property
     def has_replica(self):
@@ -81,7 +87,7 @@ class Workload:
         self.vms = [
             database,
             Vm("shop", CEPH if database.pool == NFS else NFS, after=database),
-            Vm("web", self._random.choice((NFS, CEPH))),
+            Vm("web", self._random.choice((NFS, CEPH)), bridge=BRIDGE),
             Vm("mail", LOCAL),
             Vm("batch", NFS, fails_over=False),
         ]
@@ -98,6 +104,7 @@ class Workload:
                 "vm.create",
                 name=vm.name,
                 pool=vm.pool,
+                bridge=vm.bridge,
                 memory_bytes=64 * MIB,
                 disk_bytes=MIB,
                 on_node_loss="restart" if vm.fails_over else "wait",

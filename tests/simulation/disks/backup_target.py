@@ -56,6 +56,13 @@ class BackupTarget:
         sizes = dict.fromkeys(("total_bytes_processed", "data_added"), len(content))
         return json.dumps({"message_type": "summary", **sizes}).encode()
 
+    async def _forget(self, arguments, stdin):
+        self._listing = [one for one in self._listing if one["id"] not in arguments]
+        return b""
+
+    async def _prune(self, arguments, stdin):
+        return b""
+
     def check(self, backup_id, at_least):
         manifest = self._files[f"{backup_id}.json"]
         for disk, names in manifest["disks"].items():

@@ -106,6 +106,10 @@ class Ledger:
         for disk in self._disks[vm_id].values():
             disk.may_roll_back = True
 
+    def writer_host(self, vm_id):
+        """Return the host of the QEMU that has last begun to write, if any has."""
+        return getattr(self._writers.get(vm_id), "host", None)
+
     def begin_round(self, vm_id):
         """Return a function to call once a replica has confirmed the round that begins now."""
         before = [(disk, disk.last) for disk in self._disks[vm_id].values()]

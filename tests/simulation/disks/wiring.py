@@ -58,8 +58,11 @@ def equip_boot(boot):
 def _noting_rounds(ledger, send_round):
     async def send_and_note(*arguments):
         end_round = ledger.begin_round(arguments[-2].id)
+        # A taker may send its replica on before its guest writes; that lacks the last writes.
+        has_last_writes = ledger.writer_host(arguments[-2].id) == current_host().name
         result = await send_round(*arguments)
-        end_round()
+        if has_last_writes:
+            end_round()
         return result
 
     return send_and_note

@@ -1,4 +1,4 @@
-"""An operator who knows that a host is off says so, which must end every wait for that host."""
+"""An operator sees what each VM waits for, and ends the waits for a host that is off."""
 
 from __future__ import annotations
 
@@ -9,6 +9,27 @@ from tests.simulation.calls import REFUSALS, list_vms, run_task
 from tests.simulation.liveness import LIMIT_SECONDS
 
 RETRY_SECONDS = 5.0
+LOOKS = 5
+"""A VM may be between two waits, and a host's fault shows only once it has lasted."""
+
+
+async def check_waits_shown(world, workload, liveness, asked, report):
+    """A VM that keeps waiting must have its wait, with its end, in the list of the node *asked*."""
+    unexplained = [vm for vm in workload.vms if liveness.long_wait(vm)]
+    for _ in range(LOOKS):
+        if not unexplained:
+            return
+        listed = {entry["id"]: entry for entry in await list_vms(asked)}
+        unexplained = [vm for vm in unexplained if not _has_end(listed[vm.id].get("failover_wait"))]
+        await trio.sleep(RETRY_SECONDS if unexplained else 0)
+        unexplained = [vm for vm in unexplained if liveness.long_wait(vm)]
+    for vm in unexplained:
+        what = f"{vm.name} waits for {liveness.long_wait(vm)}, but {asked} shows no wait"
+        report("hidden wait", f"{what}, only: {listed[vm.id]['why']}")
+
+
+def _has_end(wait):
+    return bool(wait and (wait["until"] or wait["ends"]))
 
 
 async def confirm_off(world, workload, off, report):
