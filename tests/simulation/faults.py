@@ -360,10 +360,13 @@ class StallThread(Fault):
         self._over.set()
 
 
-def _restarts_soon(qemu):
-    """The manual lets the delay of a restart grow with each crash, beyond any limit of a fail-over."""
+def _may_crash(qemu):
+    """Return whether the manual promises a prompt and safe restart after a crash of this QEMU.
+
+    The delay grows with each crash, and NFS's locks do not cover a write that a dead QEMU has queued.
+    """
     boot = qemu.host.boot
-    is_known = boot is not None and boot.is_ready and qemu.runs_guest
+    is_known = boot is not None and boot.is_ready and qemu.runs_guest and not qemu.has_requests
     return is_known and boot.parts.power.state(qemu.vm_id).restarts < 2
 
 
@@ -374,7 +377,7 @@ class CrashLauncher(Fault):
 
     def begin(self):
         launcher = self.host.qemu.launcher
-        if launcher is None or not all(map(_restarts_soon, self.host.qemu.qemus())):
+        if launcher is None or not all(map(_may_crash, self.host.qemu.qemus())):
             return f"the launcher of {self.host} is spared"
         launcher.crash()
         return f"the launcher of {self.host} crashes"
@@ -392,7 +395,7 @@ class LaunchSlowly(Fault):
     def begin(self):
         self._over, self._vm_id = trio.Event(), None
         self.host.thread_gates.append(self._gate)
-        if not (qemus := [*filter(_restarts_soon, self.host.qemu.qemus())]):
+        if not (qemus := [*filter(_may_crash, self.host.qemu.qemus())]):
             return f"the QEMUs of {self.host} are spared"
         (qemu := self.random.choice(qemus)).crash()
         self._vm_id = qemu.vm_id

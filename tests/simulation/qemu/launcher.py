@@ -1,6 +1,6 @@
 """The fake launcher. It speaks the protocol of ``native/launcher/``, and follows its files.
 
-It has the lease watchdog, the guards and the notices of takeovers, but no watchdog device.
+It has the lease watchdog, the guards and the notices of takeovers, and feeds a watchdog device.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from novacron.vm.qemu.launcher import PROGRAM
 from tests.simulation.qemu.probes import AioProbe, CpuProbe
 from tests.simulation.qemu.process import FakeQemu
 from tests.simulation.qemu.program import Program
+from tests.simulation.qemu.watchdog_device import FEED_INTERVAL_SECONDS, FENCE_MS
 
 VERSION = 13
 ARGV = (str(PROGRAM), "serve")
@@ -49,7 +50,7 @@ class _Request:
         self.done.set()
 
 
-@dataclass
+@dataclass(eq=False)
 class _Child:
     number: int
     id: str
@@ -71,6 +72,10 @@ class _Child:
     @property
     def is_held(self):
         return self.generation is not None and (self.is_frozen or self.is_ending)
+
+    @property
+    def may_write_again(self):
+        return self.program.has_requests if self.has_ended else self.generation is not None
 
     def set_guard(self, options):
         self.generation = next(map(int, _values(options, "generation")), None)
@@ -103,6 +108,7 @@ class FakeLauncher:
     def __init__(self, processes):
         self._processes, self._host = processes, processes.host
         self._scheduler = self._host.world.scheduler
+        self._device = processes.watchdog
         self._children = {}
         self._last_number = 0
         self._requests = deque()
@@ -187,6 +193,9 @@ class FakeLauncher:
                 if pool not in self._readers:
                     self._readers.add(pool)
                     self.process.start_soon(self._read_notices, pool)
+        if self._device is not None:
+            self._device.feed_unless_overdue(now_ms)
+            waits.append(FEED_INTERVAL_SECONDS)
         if self._timer is not None:
             self._timer.cancel()
         if waits:
@@ -244,6 +253,8 @@ class FakeLauncher:
         child = _Child(self._last_number, id, program, "bound=1" in options, deadline_ms, request)
         child.set_guard(options)
         self._children[id] = child
+        if "cover=1" in options:
+            self._cover(child)
         program.on_exec = self._idle.unpark_all
         program.process.on_exit(self._idle.unpark_all)
 
@@ -268,6 +279,9 @@ class FakeLauncher:
         request.respond("ok")
 
     def _serve_watch(self, request, deadline_ms, *ids):
+        for child in self._covered():
+            if child.id in ids:  # A dead one's writes are within the lease, too.
+                child.deadline_ms = int(deadline_ms)
         named = (self._children[id] for id in ids if id in self._children)
         watched = [child for child in named if child.is_bound and not child.has_ended]
         for child in watched:
@@ -287,7 +301,25 @@ class FakeLauncher:
     def _serve_guard_state(self, request, id):
         child = self._child(id)
         is_waiting = child.is_ending and not child.program.exit_status
-        request.respond("ok", int(is_waiting), 0 if child.has_ended else child.program.pid, 0)
+        is_covered = child in self._covered() and not child.has_ended
+        pid = 0 if child.has_ended else child.program.pid
+        request.respond("ok", int(is_waiting), pid, FENCE_MS * is_covered)
+
+    def _covered(self):
+        return () if self._device is None else self._device.covered
+
+    def _cover(self, child):
+        is_eligible = child.generation is not None and not (child.has_ended or child.is_held)
+        if self._device is not None and is_eligible and child not in self._device.covered:
+            self._device.covered.append(child)
+
+    def _serve_cover(self, request, id):
+        self._cover(self._child(id))
+        self._serve_guard_state(request, id)
+
+    def _serve_device(self, request, action):
+        assert (action, self._device is not None) == ("keep", True), "no device comes or goes"
+        request.respond("ok", 1, FENCE_MS, 0, len(self._device.covered))
 
     def _serve_limit(self, request, *fields):
         request.respond("ok")

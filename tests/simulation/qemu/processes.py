@@ -12,13 +12,14 @@ from novacron.vm.qemu.processes import Activity, Process
 from tests.simulation.qemu import launcher, probes
 from tests.simulation.qemu.launcher import FakeLauncher
 from tests.simulation.qemu.process import FakeQemu
+from tests.simulation.qemu.watchdog_device import WatchdogDevice
 
 RESTART_SECONDS = 1.0
 """From the crash of a launcher until the service manager has started the next."""
 
 
 class HostProcesses:
-    def __init__(self, host):
+    def __init__(self, host, *, has_watchdog):
         self.host = host
         self.random = host.world.random("qemu")
         self.launcher = None
@@ -31,13 +32,15 @@ class HostProcesses:
         """How long a QEMU takes to open its monitor; usually a fraction of a second."""
         self.ended_cpu_seconds = 0.0
         """What the QEMUs that have ended had used."""
+        self.watchdog = WatchdogDevice(host) if has_watchdog else None
         self._program = host.world.root / PROGRAM
         self._program.touch()
         host.on_power_on.append(self._start_launcher)
 
     def vm_settings(self):
         socket = self.host.root / "launcher.sock"
-        return {"qemu": str(self._program), "accelerator": "tcg", "launcher": str(socket)}
+        settings = {"qemu": str(self._program), "accelerator": "tcg", "launcher": str(socket)}
+        return settings | ({"watchdog": str(self.watchdog.path)} if self.watchdog else {})
 
     def qemus(self):
         return [one for one in self.programs.values() if isinstance(one, FakeQemu)]

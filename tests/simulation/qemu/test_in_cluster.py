@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from functools import partial
 
 import pytest
@@ -10,7 +11,9 @@ import trio
 from novacron.orchestration.frame.requests import OfVm, StopVm
 from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.qemu_host import create, do
+from tests.simulation.qemu.watchdog_device import WatchdogDevice
 from tests.simulation.world import simulate
+from tests.waiting import until
 
 
 async def protected_vm(world, host):
@@ -85,6 +88,68 @@ def test_a_vm_restarts_after_a_crash_of_the_launcher():
         await check_writes_go_on(world, vm, host)
 
     simulate(scenario, seed=3)
+
+
+def test_a_frozen_host_runs_no_guest_and_its_qemu_is_frozen_at_the_thaw():
+    async def scenario(world):
+        host = world.hosts[0]
+        vm = await protected_vm(world, host)
+        (qemu,) = host.qemu.qemus()
+        host.freeze()
+        confirmed = world.storage.ledger.confirmed(vm.id)
+        await trio.sleep(10)
+        assert world.storage.ledger.confirmed(vm.id) == confirmed
+        await trio.sleep(110)
+        (taker,) = hosts_running(world)
+        host.thaw()
+        await trio.sleep(0.001)
+        assert qemu.is_stopped
+        await trio.sleep(30)
+        await check_writes_go_on(world, vm, taker)
+
+    simulate(scenario, seed=5)
+
+
+def test_a_guarded_qemu_is_killed_only_once_its_write_has_ended():
+    async def scenario(world):
+        host = world.hosts[0]
+        vm = await protected_vm(world, host)
+        (qemu,) = host.qemu.qemus()
+        world.storage.hang(host=host.name)
+        await until(lambda: qemu.has_requests, every=0.1)
+        launcher = host.boot.parts.hypervisor.launcher
+        await host.boot.call(launcher.kill, vm.id, signal.SIGKILL)
+        await trio.sleep(5)
+        assert qemu.is_stopped
+        assert await host.boot.call(launcher.is_ending, vm.id)
+        world.storage.heal()
+        await trio.sleep(1)
+        assert qemu.exit_status == "signal 9"
+
+    simulate(scenario, seed=6)
+
+
+@pytest.mark.parametrize("resets", [True, False], ids=["working", "broken"])
+def test_on_nfs_3_only_the_hosts_watchdog_keeps_a_queued_write_from_the_next_owner(resets):
+    def prepare(world):
+        world.shared_pools, world.has_watchdogs = {"nfs": "plain"}, True
+        if not resets:
+            WatchdogDevice.reset = lambda self: None
+
+    async def scenario(world):
+        host = world.hosts[0]
+        await protected_vm(world, host)
+        assert all(one.is_on for one in world.hosts)
+        world.links.isolate(host)
+        world.storage.hang(host=host.name)
+        await until(lambda: set(hosts_running(world)) - {host}, within=120, every=0.1)
+        assert host.is_on != resets
+        await trio.sleep(5)
+        world.storage.heal()
+        await trio.sleep(5)
+        return [text.partition(":")[0] for text in world.storage.ledger.violations]
+
+    assert simulate(scenario, seed=7, prepare=prepare)[:1] == ([] if resets else ["two writers"])
 
 
 def test_a_vm_migrates_live_and_back_with_the_same_trace_each_time():

@@ -12,7 +12,8 @@ def equip_world(world):
 
 
 def equip_host(host):
-    host.qemu = HostProcesses(host)
+    """``prepare`` may set ``world.has_watchdogs``. A host stays off after a reset."""
+    host.qemu = HostProcesses(host, has_watchdog=getattr(host.world, "has_watchdogs", False))
     host.machine.guest_cpu_seconds = host.qemu.guest_cpu_seconds
 
 
