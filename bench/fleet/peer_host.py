@@ -160,6 +160,9 @@ class PeerVms:
     def is_busy(self, id: str) -> bool:
         return False
 
+    def is_handed_over(self, id: str) -> bool:
+        return False
+
     def encode_spec(self, id: str) -> bytes | None:
         return self._descriptions.get(id)
 

@@ -48,7 +48,7 @@ The tasks that hold the same VM run one after another.
 | pools | Which of the VM's pools must be available. `not scrapped` is like `not given up`, but the task first gives up each pool that was taken out of the configuration and whose storage is gone. |
 | whole disks | The task is refused while a live restore or an import still copies the VM's disks. |
 | ends a view | The task displaces a backup or a round that reads the VM's disks without a snapshot. |
-| fail-over | During the task, fail-over `stays` in force, or is `suspended`. A task that `yields` is cancelled by a takeover. |
+| fail-over | During the task, fail-over `stays` in force, or is `suspended`. A task that `yields` is cancelled by a takeover. A migration that `competes` is cancelled by one until it has handed the VM over. |
 | despite a rollback | The task runs even if the rollback of an earlier task on the VM keeps failing. |
 
 | kind | claim | pools | whole disks | ends a view | fail-over | despite a rollback |

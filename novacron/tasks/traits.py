@@ -65,11 +65,12 @@ class Holding(Record):
     displaces_view: bool
     """Whether the task ends a view of the VM's disks. It must if it touches a disk's volumes or
     block nodes. Every task that holds a VM displaces a round to its replica."""
-    failover: Literal["stays", "yields", "suspended"]
+    failover: Literal["stays", "yields", "competes", "suspended"]
     """What becomes of the VM's fail-over meanwhile.
 
     ``stays``: the task changes only the process, so another node may take the VM at any time.
     ``yields``: it changes overlays, only under the VM's lease, and a takeover cancels it.
+    ``competes``: it migrates the VM, which a takeover wins unless the destination is first.
     ``suspended``: no other node may take the VM until the task has ended.
     """
     is_brief: bool

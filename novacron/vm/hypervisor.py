@@ -262,7 +262,10 @@ class Hypervisor:
             # A clone or an import whose disks are all in other pools has no file in its own.
             await driver_for(self._pools, vm.pool).create_vm(vm.id)
         for disk in registry.writable_disks(vm):
-            if disk.restoring is None:  # Otherwise QEMU is told its backing files.
+            if vm.move and vm.is_arriving and vm.move.competes and disk.pool in vm.move.shared:
+                # The source has made it writable, and it may be a third node's by now.
+                await driver_for(self._pools, disk.pool).prepare(disk.file)
+            elif disk.restoring is None:  # Otherwise QEMU is told its backing files.
                 await driver_for(self._pools, disk.pool).prepare_writing(disk.file)
         for device in () if incoming or paused else registry.devices_of(vm):
             await device.prepare_boot(vm, self._pools)

@@ -387,6 +387,8 @@ class Move(Stored):
     """Whether the arriving memory is padded; see ``qemu/ram_padding.py``."""
     site: Annotated[str, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = ""
     """The id of the pairing, if the other node is at another site."""
+    competes: Annotated[bool, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = False
+    """On the destination: whether another node may take the VM over until it has arrived."""
 
     @property
     def is_arriving(self) -> bool:

@@ -79,6 +79,9 @@ class Arrivals:
         """Whether a registration holds the owner lock, which may hang with its pool."""
         return self._adopting is not None
 
+    def is_in_doubt(self, id: VmId) -> bool:
+        return id in self._in_doubt
+
     async def take(self, chosen: Mapping[VmId, Choice]) -> None:
         """Become the owner of all *chosen* VMs before the next node's turn, then register them."""
         self._chosen, items = chosen, list(chosen.items())
@@ -103,7 +106,12 @@ class Arrivals:
         while batch:
             async with self._lock:
                 here = self._hosted.vm_ids()
-                batch = {id: one for id, one in batch.items() if id not in here}
+                # A migration of the VM, to or from this node, must have cleaned up first.
+                batch = {
+                    id: one
+                    for id, one in batch.items()
+                    if id not in here and not self._hosted.is_busy(id)
+                }
                 if not batch or not self._engine.has_lease() or self._engine.is_leaving():
                     break
                 self._taken.update(batch)

@@ -24,6 +24,9 @@ class LocalVms(Protocol):
     def is_busy(self, id: VmId) -> bool:
         """Return whether a running task is changing the VM's spec."""
 
+    def is_handed_over(self, id: VmId) -> bool:
+        """Return whether the VM's migration has released it, and is not settled yet."""
+
     def encode_spec(self, id: VmId) -> bytes | None:
         """Return the spec from which another node can start the VM; None without fail-over."""
 

@@ -30,6 +30,7 @@ from novacron.observe import Counter
 from novacron.orchestration.fence.arrivals import Arrivals
 from novacron.orchestration.fence.contract import LocalVms
 from novacron.orchestration.fence.core import LEAVE_TIMEOUT_SECONDS
+from novacron.orchestration.fence.handovers import Handovers
 from novacron.orchestration.fence.keys import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
 from novacron.orchestration.fence.lost_vms import LostVms
 from novacron.orchestration.fence.prolonging import LeaseProlonger
@@ -104,6 +105,7 @@ class Failover:
         self._arrivals = Arrivals(self, hosted, self.lost_vms, *shared)
         ownership = self._owners, self._heart, self._arrivals
         self.surrenders = Surrenders(self, hosted, ownership, *shared)
+        self.handovers = Handovers(self, node, hosted, (store, self._known), *shared)
         parts = self._owners, self._known, self._arrivals, self.surrenders
         self.publisher = Publisher(self, node, hosted, parts, *shared)
         self._watchdog_lock = trio.Lock()
@@ -127,7 +129,7 @@ class Failover:
         """Return whether this node or the quorum is about to stop, so that no takeover may begin."""
         return self.is_stopping or self._now() < self._extend_until
 
-    def _lease_expiry(self) -> float:
+    def lease_expiry(self) -> float:
         """Return the end of the short lease. No later heartbeat makes that deadline unsafe."""
         now = self._now()
         return now + self._heart.lease.short_seconds_left(now)
@@ -147,7 +149,11 @@ class Failover:
                 else "another node has taken the VM over, or the voters have not yet confirmed its owner",
                 remedy="check the voters with `novacron cluster status`, and find the VM with `novacron vm list`",
             )
-        return self._lease_expiry()
+        return self.lease_expiry()
+
+    def may_own(self, id: VmId) -> bool:
+        """Return whether this node owns the VM, or has sent a commit to take it over."""
+        return id in self._owned or self._arrivals.is_in_doubt(id)
 
     def why_unprotected(self, id: VmId) -> str:
         """Return why the VM cannot fail over now, or an empty string if it can."""
@@ -181,12 +187,12 @@ class Failover:
         if not self._heart.lease.is_long:
             self._heart.mark_watchdog_updated()
         self._report_freeze(frozen=False)
-        self._notify_settled()
+        self.notify_settled()
         if self._heart.announces_former_lease:
             # At once: until then, a loss of this node would cost its VMs ten minutes.
             await self._prolong_lease()
 
-    def _notify_settled(self) -> None:
+    def notify_settled(self) -> None:
         self._settled.set()
         self._settled = trio.Event()
 
@@ -216,7 +222,7 @@ class Failover:
     async def _renew_watchdog(self) -> None:
         async with self._watchdog_lock:
             expiry = self._freeze_time()
-            await self._hosted.set_watchdog(list(self._owned), expiry)
+            await self._hosted.set_watchdog([*{*self._owned, *self.handovers.awaited}], expiry)
             self._watchdog_expiry = expiry
 
     async def extend_lease(self) -> None:
@@ -239,7 +245,7 @@ class Failover:
         left = self._watchdog_expiry - self._now()
         return self._heart.lease.is_long and left >= SHUTDOWN_LEASE_SECONDS - EXTENSION_SECONDS
 
-    async def _disarm_watchdog(self, id: VmId) -> None:
+    async def disarm_watchdog(self, id: VmId) -> None:
         """Disarm the watchdog of a VM that is no longer owned, after any update in flight."""
         async with self._watchdog_lock:
             await self._hosted.set_watchdog([id], None)
@@ -259,8 +265,10 @@ class Failover:
             claimed = self._owned.keys() | self._known.others.keys()
             await self._drop_taken_vms(taken.entries)
             for id in set(self._hosted.marked_ids()) - claimed:
+                if self._hosted.is_handed_over(id):
+                    continue  # Its destination needs no fence, and may have won since the notices.
                 # The node was interrupted between marking the VM and claiming it.
-                await self._disarm_watchdog(id)
+                await self.disarm_watchdog(id)
                 await self._hosted.unmark_for_failover(id)
             self._unconfirmed = False
         # Already here: the caller first waits for a heartbeat in flight.
@@ -390,7 +398,7 @@ class Failover:
                 # The VM would miss the long lease, or freeze if the end of the quorum cut this off.
                 return
             if self._hosted.is_running(id) and not await self._hosted.set_watchdog(
-                [id], self._lease_expiry()
+                [id], self.lease_expiry()
             ):
                 # The process has no watchdog, so fail-over applies from the VM's next start.
                 return
@@ -398,7 +406,7 @@ class Failover:
                 await self._hosted.mark_for_failover(id)
             finally:
                 if id not in self._hosted.marked_ids():  # Nothing would renew its deadline.
-                    await self._disarm_watchdog(id)
+                    await self.disarm_watchdog(id)
             # A task that began before the mark has not published what it changes.
             described = self._hosted.encode_spec(id) or described
             description = Put(SPEC_PREFIX + id, described)
@@ -408,7 +416,7 @@ class Failover:
             token = await self.apply_change(claim)
             if token is not None:
                 self._owned[id], self._published[id] = token, described
-                self._notify_settled()
+                self.notify_settled()
 
     async def release_vm(self, id: VmId, name: str) -> None:
         """Withdraw the VM from fail-over, so that no other node takes it over. Idempotent.
@@ -437,9 +445,9 @@ class Failover:
             if not await self.apply_change(released):
                 self.deadline(id, name)
             with trio.CancelScope(shield=True):  # During a stop, no claim would renew its deadline.
-                await self._disarm_watchdog(id)
+                await self.disarm_watchdog(id)
             await self._hosted.unmark_for_failover(id)
-            self._notify_settled()
+            self.notify_settled()
 
     async def apply_change(self, change: Callable[[], Awaitable[Result]]) -> Result:
         """Apply an ownership change; if it fails or is refused, flag ownership for a recheck."""

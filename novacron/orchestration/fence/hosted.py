@@ -166,6 +166,8 @@ class HostedVms:
         self._late_writes = late_writes
         self.promoting: set[str] = set()
         """Ids of the VMs whose replica is becoming their disks."""
+        self.migrating: set[VmId] = set()
+        """Ids of the VMs that stay open to takeover while they are copied to another node."""
         self.awaiting_start: set[VmId] = set()
         """Ids of the VMs that were taken over, until their start has ended."""
         self._node_states: dict[str, str] = {}
@@ -190,6 +192,10 @@ class HostedVms:
 
     def is_busy(self, id: VmId) -> bool:
         """Return whether a task or a replica promotion is changing what a takeover needs."""
+        if (vm := self._inventory.vms.get(id)) is not None and vm.is_migrating:
+            return True
+        if vm is not None and id in self.migrating:
+            return False
         if yields_to_failover(self._tasks.busy(id)) and id not in self.promoting:
             vm = self._inventory.vms.get(id)
             return not all(keeps_failover(one.kind, vm) for one in self._tasks.active(id))
@@ -199,11 +205,18 @@ class HostedVms:
         kind = self._tasks.busy(id)
         return (bool(kind) and holding_of(kind).failover != "stays") or id in self.promoting
 
+    def is_handed_over(self, id: VmId) -> bool:
+        return (vm := self._inventory.vms.get(id)) is not None and vm.is_leaving
+
     def encode_spec(self, id: VmId, surrender: Surrender | None = None) -> bytes | None:
         vm = self._inventory.vms.get(id)
+        return None if vm is None else self.describe(vm, surrender)
+
+    def describe(self, vm: Vm, surrender: Surrender | None = None) -> bytes | None:
+        """Like :meth:`encode_spec`, also for a record that is about to be saved."""
+        id = vm.id
         if (
-            vm is None
-            or vm.on_node_loss != "restart"
+            vm.on_node_loss != "restart"
             or vm.is_migrating
             or self.failover_obstacle(vm)
             or id in self._fence.too_large

@@ -22,6 +22,7 @@ from novacron.orchestration.fence.former_hosts import FormerHostWrites
 from novacron.orchestration.fence.guards import VmGuards
 from novacron.orchestration.fence.hosted import HostedVms
 from novacron.orchestration.fence.late_writes import LateWrites
+from novacron.orchestration.fence.migrations import MigrationFence
 from novacron.orchestration.fence.ownership import VmOwnership
 from novacron.orchestration.fence.quorum_check import QuorumCheck
 from novacron.orchestration.frame.controller import BackgroundWork, Loop
@@ -35,6 +36,7 @@ from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.vm_catalog.service import VmCatalog
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.queue import Task
+from novacron.tasks.record import ENDED
 from novacron.units import VmId
 
 if TYPE_CHECKING:
@@ -80,6 +82,7 @@ class FenceServices(FeatureServices):
             host, context, vms, self.fence, self.catalog, self.ownership, self.late_writes
         )
         self.hosted.is_planned_absence = is_planned_absence
+        self.migrations = MigrationFence(self.fence, self.hosted, self._release_for_task)
         self.quorum = QuorumCheck(context, self.fence, self.ownership)
         self.stalled_guests = vms.stalled_guests
         self._hypervisor = "none"
@@ -154,7 +157,12 @@ class FenceServices(FeatureServices):
             if task.holding.failover != "stays" and not task.holding.leaves_vm_off:
                 await self.late_writes.shut_out(id)
             await self._host.power.claims.grant(task, id)
-            if id in self.fence.marked:
+            if task.holding.failover == "competes" and not self._runs_other_rollback(task, id):
+                if task.holding.effect == "send" and task.state not in ENDED:
+                    with trio.move_on_after(QUORUM_WAIT_SECONDS):
+                        await self.fence.wait_settled(id)
+                    self.fence.deadline(id, task.subject)
+            elif id in self.fence.marked:
                 with trio.move_on_after(QUORUM_WAIT_SECONDS):
                     await self.fence.wait_settled(id)
                 if task.holding.failover == "stays":
@@ -174,6 +182,12 @@ class FenceServices(FeatureServices):
                     await self.fence.engine.publisher.reconcile([id])
                     if self.fence.engine.publisher.is_spec_unpublished(id):
                         await self._release_for_task(id, task.subject)
+
+    def _runs_other_rollback(self, task: Task, id: VmId) -> bool:
+        """Return whether a migration begins by undoing another task, which may change volumes."""
+        pending = self._host.tasks.pending_rollback(id)
+        is_other = pending is not None and pending.holding.failover != "competes"
+        return is_other and task.holding.effect == "send"
 
     async def _release_for_task(self, id: VmId, name: str) -> None:
         """Wait out a stop, so that the task is interrupted like any other, or gets the next engine."""

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
+from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.storage.component import Storage
 from novacron.orchestration.storage.images.component import VmImages
 from novacron.orchestration.vms.component import Vms
@@ -35,11 +36,12 @@ class Migration(Feature["MigrationServices"]):
         self,
         orchestration: Orchestration,
         vms: Vms,
+        fencing: Fencing,
         storage: Storage,
         images: VmImages,
         metrics: VmMetrics,
     ) -> None:
-        super().__init__(orchestration, vms, storage, images, metrics)
+        super().__init__(orchestration, vms, fencing, storage, images, metrics)
 
     async def is_needed_by_running_vms(self) -> bool:
         """A VM that has migrated here gets its history back before it is shown."""
@@ -52,6 +54,7 @@ class Migration(Feature["MigrationServices"]):
             self.host,
             self.context,
             self._services_of(Vms),
+            self._services_of(Fencing),
             self._services_of(Storage),
             self._services_of(VmImages),
             self._services_of(VmMetrics),

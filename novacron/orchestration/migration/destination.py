@@ -8,8 +8,10 @@ from functools import partial
 
 import trio
 
+from novacron.cluster.state.store import Revision
 from novacron.dwcp import guest_memory
 from novacron.errors import NovaCronError
+from novacron.orchestration.fence.migrations import MigrationFence
 from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.host import Host
 from novacron.orchestration.migration import forecast
@@ -41,14 +43,15 @@ from novacron.orchestration.migration.origins import Origin
 from novacron.orchestration.migration.preflight import MigrationPreflight
 from novacron.orchestration.migration.receipts import MigrationReceipts
 from novacron.orchestration.migration.records import Arrive, ArriveFromSite, EndArrival
-from novacron.orchestration.migration.takeover import Takeover, shares_devices
+from novacron.orchestration.migration.settlement import unless_fenced
+from novacron.orchestration.migration.takeover import Takeover, defers_activation
 from novacron.orchestration.storage.images.local import Images
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import ENDED, check_done
 from novacron.vm.devices.registry import drive_of
-from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnresponsiveError
+from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import migration, mirroring, overlays
 from novacron.vm.qemu import ram_blocks, ram_padding
 from novacron.vm.qemu.features import query_guest_cpu
@@ -68,8 +71,14 @@ PAGE_POLL_INTERVAL_SECONDS = 0.015
 
 class MigrationDestination:
     def __init__(
-        self, host: Host, images: Images, provisioner: VmProvisioner, peers: Peers
+        self,
+        host: Host,
+        images: Images,
+        provisioner: VmProvisioner,
+        peers: Peers,
+        fence: MigrationFence,
     ) -> None:
+        self._fence = fence
         self._inventory = host.inventory
         self._pools = host.pools
         self._hypervisor = host.hypervisor
@@ -81,7 +90,7 @@ class MigrationDestination:
         self._preflight = MigrationPreflight(host)
         self._host = host
         self._receipts = MigrationReceipts(host.records)
-        self._takeover = Takeover(host, self._receipts)
+        self._takeover = Takeover(host, self._receipts, fence)
         self._arrivals: dict[str, IncomingMigration] = {}
         # An arrival waits for its source and for image imports, which need a turn themselves.
         host.tasks.register(Arrive, self._receive_vm)
@@ -99,6 +108,8 @@ class MigrationDestination:
         return await self.receive_offer(origin, offer)
 
     async def receive_offer(self, origin: Origin, offer: Offer) -> OfferResponse:
+        competes = offer.competes and not origin.site and self._fence.can_compete()
+        offer = offer.model_copy(update={"competes": competes})
         adaptation = origin.mapping(offer)
         vm = adaptation.local_vm()
         checks = await self._preflight.run(offer, adaptation)
@@ -113,13 +124,14 @@ class MigrationDestination:
             missing=tuple(image.id for image in adaptation.missing_images()),
             files=tuple((file.pool, file.file) for file in adaptation.snapshot_files()),
             takes_extents=True,
+            competes=competes,
         )
         if offer.dry_run or offer.report:
             return response
         if offer.move in self._arrivals:
             raise VmConflictError(f"the migration of {vm.name} has been offered already")
         files = FileReceiver(self._host, self._images, offer, origin, response.missing)
-        arrival = IncomingMigration(offer, files, origin)
+        arrival = IncomingMigration(offer, files, origin, self._fence.wait_lost)
         self._arrivals[offer.move] = arrival
         arguments = origin.task_kind(id=vm.id, move=offer.move)
         try:
@@ -192,6 +204,7 @@ class MigrationDestination:
         requested_at = trio.current_time()
         arrival = self._get_incoming_migration(key, request.move)
         arrival.was_running, arrival.awaits_release = request.goes_on, request.awaits_release
+        arrival.token = Revision(*request.token) if request.token else None
         arrival.take_requested.set()
         await self._wait_for(arrival, arrival.taken)
         return TakeResponse(
@@ -257,6 +270,7 @@ class MigrationDestination:
             for check in await self._preflight.run(offer, adaptation, files_received=True):
                 if check.error is not None:
                     raise check.error
+            self._fence.check_not_taken_over(offer.machine)
             vm = await claims.enter_async_context(origin.admitting(adaptation.local_vm()))
             move = Move(
                 id=offer.move,
@@ -267,6 +281,7 @@ class MigrationDestination:
                 drained=offer.drained,
                 padded_ram=ram_padding.is_padded(offer.memory_bytes),
                 site=origin.site,
+                competes=offer.competes,
             )
             vm = vm.model_copy(update={"move": move, "wanted": "stopped"})
             undo = EndArrival(id=vm.id, move=move.id, running=offer.running, claims=True)
@@ -287,10 +302,12 @@ class MigrationDestination:
                 guest = await self._power.start(vm, incoming=True)
                 offer.check_cpu(await query_guest_cpu(guest, vm.cpu_model))
                 await migration.enable_events(guest)
-                if shares_devices(self._pools, move):
+                if defers_activation(self._pools, move):
                     await migration.defer_activation(guest)
             else:
                 guest = await self._power.open_disks(vm, incoming=True)
+            if offer.competes:
+                await claims.enter_async_context(self._fence.awaiting(vm))
             nodes = exports_of(vm, move.shared, live=offer.running)
             images = await self._open_images(arrival.images, adaptation, guest)
             arrival.images = list(images)
@@ -373,7 +390,7 @@ class MigrationDestination:
             return
         if vm.move.has_arrived:
             if (guest := self._power.state(step.id).guest) is not None:
-                with contextlib.suppress(VmUnresponsiveError):  # Its restart policy decides then.
+                with unless_fenced(self._power, vm, guest):
                     await guest.wait_connected(overlays.IO_TIMEOUT_SECONDS)
                     await self._takeover.resume_guest_or_stop_qemu(guest, running=step.running)
             await self._release_directory_claims(vm, vm.move)

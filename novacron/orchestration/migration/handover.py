@@ -7,13 +7,15 @@ from functools import partial
 
 import trio
 
+from novacron.cluster.state.store import Revision
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.migration.destination_watch import DestinationWatch
 from novacron.orchestration.migration.messages import TAKE, TakeRequest
-from novacron.vm.errors import VmConflictError
+from novacron.pacing import stalls
+from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.live import migration, mirroring
 from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu.guest import Guest
@@ -21,9 +23,13 @@ from novacron.vm.spec import Move, Vm
 
 RELEASE_POLL_SECONDS = 5.0
 """How long the destination's question waits for the release; it then asks again."""
+TAKE_BACK_SECONDS = 15.0
+"""How long a released guest waits for a silent destination, if the owner key can take it back."""
 
 
 class Handover:
+    """*token* returns the revision for which the destination competes with a takeover, if it does."""
+
     def __init__(
         self,
         inventory: Inventory,
@@ -32,12 +38,18 @@ class Handover:
         offered: Vm,
         move: Move,
         request: TakeRequest,
+        token: Callable[[], Awaitable[Revision | None]] | None,
     ) -> None:
+        self._token = token
         self._inventory, self._peers, self._watch = inventory, peers, watch
         self._offered, self._move, self._request = offered, move, request
         self._released = trio.Event()
         """From then on the destination may run the VM, and only its response counts."""
         self.resumed_at = 0.0
+
+    @property
+    def is_released(self) -> bool:
+        return self._released.is_set()
 
     async def switch_over(self, guest: Guest, mirrors: Sequence[Mirror]) -> None:
         """Bring the rest of a guest that QEMU has paused to the destination, and hand it over."""
@@ -53,7 +65,10 @@ class Handover:
 
         *wait_stopped* returns once nothing here can run the guest unasked.
         """
+        if self._token is not None and (token := await self._token()) is not None:
+            self._request = self._request.model_copy(update={"token": (token.epoch, token.number)})
         failure: NovaCronError | None = None
+        has_ended = trio.Event()
 
         async def request_takeover() -> None:
             nonlocal failure
@@ -63,12 +78,26 @@ class Handover:
                     await self._request_takeover()
             except NovaCronError as exc:
                 failure = exc  # If QEMU fails too, it knows more.
+            has_ended.set()
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(request_takeover)
             await self._release(wait_stopped)
+            if self._request.token is not None:
+                with stalls.move_on_after(TAKE_BACK_SECONDS):
+                    await has_ended.wait()
+                if not has_ended.is_set():
+                    failure = self._silence_error()
+                    nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
+
+    def _silence_error(self) -> VmUnavailableError:
+        return VmUnavailableError(
+            f"{self._move.node_name} has not confirmed that it runs {self._offered.name}",
+            why=f"no response within {TAKE_BACK_SECONDS:g} s of the hand-over",
+            remedy="find the VM with `novacron vm list`; it resumes here unless that node owns it",
+        )
 
     async def wait_released(self) -> bool:
         """Return whether the destination may run the VM, as soon as it may."""

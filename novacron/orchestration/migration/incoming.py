@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
+from novacron.cluster.state.store import Revision
 from novacron.errors import NovaCronError
 from novacron.orchestration.migration.files import FileReceiver
 from novacron.orchestration.migration.memory_destination import IncomingMemory
@@ -22,9 +23,19 @@ POLL_INTERVAL_SECONDS = 1.0
 
 
 class IncomingMigration:
-    """One incoming migration: the source's requests and their outcomes."""
+    """One incoming migration: the source's requests and their outcomes.
 
-    def __init__(self, offer: Offer, files: FileReceiver, origin: Origin) -> None:
+    *wait_lost* takes a node's id, and returns once the VMs of that node may be taken over.
+    """
+
+    def __init__(
+        self,
+        offer: Offer,
+        files: FileReceiver,
+        origin: Origin,
+        wait_lost: Callable[[str], Awaitable[None]],
+    ) -> None:
+        self._wait_lost = wait_lost
         self.offer = offer
         self.files = files
         self.origin = origin
@@ -37,6 +48,8 @@ class IncomingMigration:
         self.was_running = False
         """Whether the guest ran when it was handed over, rather than being paused or stopped."""
         self.awaits_release = False
+        self.token: Revision | None = None
+        """Of the source, if the VM is open to takeover until this node has won it."""
         self.task = ""
         self.lanes = 0
         self.memory: IncomingMemory | None = None
@@ -64,6 +77,14 @@ class IncomingMigration:
                             return
                         silence.restart(PEER_TIMEOUT_SECONDS)
 
+        async def wait_until_source_fails_over() -> None:
+            """Its QEMU is frozen by then, although its node may still respond."""
+            nonlocal why
+            if not self.offer.competes:
+                await trio.sleep_forever()
+            await self._wait_lost(self.node)
+            why = f"{self.node_name} is lost, and the VM fails over"
+
         waited = trio.Event()
 
         async def wait_and_set_event() -> None:
@@ -71,7 +92,7 @@ class IncomingMigration:
             await wait()
             waited.set()
 
-        await race(wait_and_set_event, poll_source_until_lost)
+        await race(wait_and_set_event, poll_source_until_lost, wait_until_source_fails_over)
         if not waited.is_set():
             raise VmError(f"incoming migration of {self.offer.machine.name} failed", why=why)
 

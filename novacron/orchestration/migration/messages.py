@@ -34,6 +34,8 @@ class OfferResponse(PeerMessage):
     """Pool and name of the snapshot files to send. None if the release cannot receive them."""
     takes_extents: bool = False
     """Whether images and snapshot files may be sent without their holes."""
+    competes: bool = False
+    """Whether the destination heeds :attr:`TakeRequest.token`. Release 290191266 does not."""
 
 
 class MigrationRef(PeerMessage):
@@ -68,6 +70,8 @@ class TakeRequest(MigrationRef):
     """Whether the guest was running, rather than paused or stopped."""
     awaits_release: bool = False
     """Only the disks are complete: the VM may run once ``vm.leaving`` responds ``released``."""
+    token: tuple[int, int] | None = None
+    """The revision of the VM's owner key. The VM may run only after a commit that expects it."""
 
 
 class TakeResponse(PeerMessage):

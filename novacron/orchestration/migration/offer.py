@@ -55,6 +55,8 @@ class Offer(PeerMessage):
     """Whether a failed check is part of the response instead of an error."""
     node_name: str = ""
     drained: bool = False
+    competes: bool = False
+    """Whether the source would keep the VM open to takeover until the hand-over."""
 
     @model_validator(mode="after")
     def _check_file_paths(self) -> Self:

@@ -11,9 +11,10 @@ import trio
 
 from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.files.stored import new_id
+from novacron.orchestration.fence.migrations import MigrationFence
 from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host import Host
-from novacron.orchestration.host.claim_rules import Use
+from novacron.orchestration.host.claim_rules import Use, Verdict, snapshots_met
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.migration import metrics, promises
@@ -37,11 +38,13 @@ from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.offer_builder import OfferBuilder, send_offer
 from novacron.orchestration.migration.records import Migrate, Stay
 from novacron.orchestration.migration.routes import Route, Routes
-from novacron.orchestration.migration.settlement import Settlement
+from novacron.orchestration.migration.settlement import Settlement, taken_over_error
 from novacron.orchestration.migration.shared_storage import SharedStorage
 from novacron.orchestration.storage.wiring import StorageServices
+from novacron.orchestration.vms.overlays import MergeOverlays
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext
+from novacron.units import VmId
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
@@ -103,11 +106,14 @@ class OutgoingMigrations:
         offers: OfferBuilder,
         copies: DiskCopies,
         settlement: Settlement,
+        fence: MigrationFence,
     ) -> None:
         self._inventory = host.inventory
         self._pools = host.pools
         self._power = host.power
         self._claims = host.power.claims
+        self._tasks = host.tasks
+        self._fence = fence
         self._restores = storage.restores
         self._memory = partial(MemorySource, host)
         self._storage = shared_storage
@@ -118,8 +124,23 @@ class OutgoingMigrations:
         self._migrations: dict[str, VmError | None] = {}
         """Active migrations by id, each with the error that its destination reported, if any."""
         self._handovers: dict[str, Handover] = {}
+        host.inventory.observers.append(self._fail_if_taken_over)
         host.tasks.register(Migrate, self._run_migration_task)
         LEAVING.serve(context.peers, self.report_status)
+
+    def _fail_if_taken_over(self, before: Vm | None, after: Vm | None) -> None:
+        """End the migration of a VM that was dropped: its next step would open the new owner's disks."""
+        if before is None or after is not None:
+            return
+        if (
+            before.move
+            and (handover := self._handovers.get(before.move.id))
+            and handover.is_released
+        ):
+            return  # It has no such step left, and the destination may be the one that has won.
+        for task in self._tasks.active(before.id):
+            if task.kind == Migrate.KIND:
+                self._tasks.fail(task.id, taken_over_error(before.name))
 
     async def report_status(self, node: str, request: LeavingRequest) -> LeavingResponse:
         if request.move in self._migrations and (id := request.damaged):
@@ -178,25 +199,41 @@ class OutgoingMigrations:
         node, route = Node(arguments.node, arguments.node_name), self._routes.to(arguments.site)
         site = arguments.site.pairing if arguments.site else ""
         check_not_handed_over(self._inventory.get(arguments.id))
-        await self._claims.displace(Use.MOVE, arguments.id, task)
-        await self._restores.clean_up_now(task, arguments.id)
-        vm = self._inventory.get(arguments.id)
+        vm = await self._finish_merges(task, arguments.id)
         began = trio.current_time()
         move = Move(id=id, node=node.id, node_name=node.name, state="leaving", site=site)
-        is_live = await self._shut_down_if_offline(task, arguments, route, vm, node, move)
-        departure = _Departure(task, arguments, route, node, vm, move, is_live, watch, flow)
-        offer = await self._send_offer_and_files(departure)
-        prepared = await self._prepare_destination(departure, offer)
-        await route.send_history(vm, move)
-        guest = await self._qemu_with_disks(departure)
-        move = move.model_copy(update={"shared": tuple(sorted(prepared.shared))})
-        result = await self._copy_and_hand_over(departure._replace(move=move), prepared, guest)
+        with self._fence.keeping_failover(vm.id):
+            if not (keeps_failover := self._fence.can_keep_failover(vm)):
+                await self._fence.withdraw(vm)
+            is_live = await self._shut_down_if_offline(task, arguments, route, vm, node, move)
+            departure = _Departure(task, arguments, route, node, vm, move, is_live, watch, flow)
+            offer = await self._send_offer_and_files(
+                departure, competes=keeps_failover and not site
+            )
+            prepared = await self._prepare_destination(departure, offer)
+            await route.send_history(vm, move)
+            guest = await self._qemu_with_disks(departure)
+            move = move.model_copy(update={"shared": tuple(sorted(prepared.shared))})
+            result = await self._copy_and_hand_over(departure._replace(move=move), prepared, guest)
         result["seconds"] = round(trio.current_time() - began, 3)
         if arguments.promise is not None:
             result["promise"] = promises.promise_outcome(arguments.promise, flow)
         self._routes.note_fallback(result, node, began)
         await self._settlement.remove_copy(task, vm, move, result)
         return result
+
+    async def _finish_merges(self, task: TaskContext, id: VmId) -> Vm:
+        """Delete a round's snapshot, and run the queued clean-ups, which the next node would miss."""
+        vm = self._inventory.get(id)
+        has_clean_up = any(one.kind in MergeOverlays.kinds() for one in self._tasks.active(id))
+        if has_clean_up or snapshots_met(Use.MOVE, vm, Verdict.DISPLACES):
+            if not vm.replicate_seconds:
+                await self._fence.withdraw(vm)
+            await self._claims.displace(Use.MOVE, id, task)
+            await self._restores.clean_up_now(task, id)
+        else:
+            await self._claims.displace(Use.MOVE, id)
+        return self._inventory.get(id)
 
     async def _shut_down_if_offline(
         self, task: TaskContext, arguments: Migrate, route: Route, vm: Vm, node: Node, move: Move
@@ -217,13 +254,17 @@ class OutgoingMigrations:
         await task.record_undo(Stay(id=vm.id, move=move, stopped=True))
         return False
 
-    async def _send_offer_and_files(self, departure: _Departure) -> Offer:
+    async def _send_offer_and_files(self, departure: _Departure, *, competes: bool) -> Offer:
         route, node = departure.route, departure.node
         offer = await self._offers.build(route, departure.vm, node, offline=not departure.is_live)
         changes = {"move": departure.move.id, "drained": departure.arguments.drained}
-        offer = offer.model_copy(update=changes)
+        offer = offer.model_copy(update=changes | {"competes": competes})
         accepted = await send_offer(route, node, offer)
         await send_files(route.peers, node, self._pools, offer, accepted, departure.task)
+        if competes and not accepted.competes:
+            # Before it opens the volumes: that node would run the VM beside a taker.
+            await self._fence.withdraw(departure.vm)
+            return offer.model_copy(update={"competes": False})
         return offer
 
     async def _prepare_destination(self, departure: _Departure, offer: Offer) -> _Prepared:
@@ -289,6 +330,8 @@ class OutgoingMigrations:
         ):
             disks = mirrored_disks(vm, prepared.shared)
             await self._copies.run(task, guest, node.id, mirrors, disks, socket)
+            if move.site:
+                await self._fence.withdraw(vm)  # Another cluster cannot compete for the owner key.
             await route.before_handover(task.task.id, prepared.offer, guest, move, mirrors)
             if is_live:
                 figures = await self._hand_over_live(
@@ -351,6 +394,7 @@ class OutgoingMigrations:
         take = TakeRequest(
             move=move.id, id=departure.vm.id, goes_on=was_running, awaits_release=early
         )
-        handover = Handover(self._inventory, peers, departure.watch, offered, move, take)
+        token = partial(self._fence.token, departure.vm) if prepared.offer.competes else None
+        handover = Handover(self._inventory, peers, departure.watch, offered, move, take, token)
         self._handovers[move.id] = handover
         return handover

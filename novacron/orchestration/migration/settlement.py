@@ -1,6 +1,7 @@
 """Settles a migration on its source: removes the VM that has left, or resumes the one that stays.
 
-After the hand-over, the VM resumes here only if the destination confirms that it will never run it.
+After the hand-over, the VM resumes here only once the destination can never run it: because that
+confirms it, or because this node has spent the token for which the destination competes.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
+from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -15,7 +17,10 @@ import trio
 
 from novacron.database.host_records import Remove
 from novacron.errors import NovaCronError
+from novacron.orchestration.fence.handovers import Outcome
+from novacron.orchestration.fence.migrations import MigrationFence
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.records import Settle, Stay
@@ -25,9 +30,10 @@ from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.pacing import clock
 from novacron.tasks.queue import TaskContext
-from novacron.vm.errors import VmError, VmUnresponsiveError
+from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import migration, mirroring, overlays
+from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm, next_generation
 from novacron.vm.storage import bitmaps, transfer
 
@@ -37,12 +43,41 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.vm")
 
 RETRY_SECONDS = 2.0
+OWNER_POLL_SECONDS = 0.5
+
+
+def taken_over_error(name: str) -> VmConflictError:
+    return VmConflictError(
+        f"the migration of {name} was overtaken by a fail-over",
+        why="this node had lost its lease, and another node has taken the VM over",
+        remedy="find the VM with `novacron vm list`",
+    )
+
+
+@contextlib.contextmanager
+def unless_fenced(power: VmPower, vm: Vm, guest: Guest) -> Iterator[None]:
+    """Enclose the commands that resume a guest. A hung QEMU is left to its restart policy.
+
+    For one that the watchdog has frozen, raise VmUnavailableError, so that the step is repeated.
+    """
+    if guest.is_frozen:
+        power.fence.deadline(vm.id, vm.name)
+    try:
+        yield
+    except VmUnresponsiveError:
+        power.fence.deadline(vm.id, vm.name)
 
 
 class Settlement:
     def __init__(
-        self, host: Host, provisioner: VmProvisioner, history: VmHistoryTransfer, routes: Routes
+        self,
+        host: Host,
+        provisioner: VmProvisioner,
+        history: VmHistoryTransfer,
+        routes: Routes,
+        fence: MigrationFence,
     ) -> None:
+        self._fence = fence
         self._inventory = host.inventory
         self._pools = host.pools
         self._power = host.power
@@ -74,6 +109,7 @@ class Settlement:
                 )
                 await self._inventory.modify(vm.id, lambda now: now.model_copy(update=gone), store)
                 return
+            await self._fence.forget(vm.id)
             try:
                 copied = transfer.owned_pools(vm).difference(move.shared)
                 await self._pools.require_present(copied)
@@ -88,7 +124,7 @@ class Settlement:
         """Resume the VM here, or, after a handover, queue a task that asks the destination."""
         vm = self._inventory.vms.get(step.id)
         if vm is None:
-            return
+            return  # It has failed over. The destination asks, and finds the migration ended.
         if vm.is_leaving:
             # An offline migration has two of these steps.
             if all(one.kind != Settle.KIND for one in self._tasks.active(step.id)):
@@ -104,6 +140,7 @@ class Settlement:
 
     async def _resume_vm_on_source(self, vm: Vm, *, stopped: bool) -> None:
         if stopped:
+            await self._power.fence.deadline_for_start(vm.id, vm.name)  # Or the start would fail.
             # QEMU was started only to serve the disks.
             await self._power.stop(vm, force=True, timeout_seconds=0)
             if self._inventory.get(vm.id).wanted == "running":
@@ -113,7 +150,7 @@ class Settlement:
         guest = self._power.state(vm.id).guest
         if guest is None:
             return
-        with contextlib.suppress(VmUnresponsiveError):
+        with unless_fenced(self._power, vm, guest):
             await guest.wait_connected(START_TIMEOUT_SECONDS)
             await overlays.recover_guest(guest)
             await mirroring.cancel_mirrors(guest)
@@ -121,9 +158,9 @@ class Settlement:
             await migration.reset_capabilities(guest)
 
     async def _resolve_handover(self, task: TaskContext, arguments: Settle) -> None:
-        """Poll the destination until it reports whether it took the VM over.
+        """Find out whether the destination took the VM over, from the owner key or from that node.
 
-        Cancelling the task asserts that it never will, and the VM resumes here.
+        Cancelling the wait for that node asserts that it never will, and the VM resumes here.
         """
         vm = self._inventory.vms.get(arguments.id)
         move = vm.move if vm is not None else None
@@ -131,14 +168,26 @@ class Settlement:
             await task.commit()  # An earlier task has settled it.
             return
         try:
-            taken = await self._ask_if_destination_has_vm(task, vm, move)
+            outcome = await self._compete(task, vm, move)
+            if outcome == "withdrawn":
+                taken = await self._ask_if_destination_has_vm(task, vm, move)
+            else:
+                # For its clean-up, or for this node's: the owner key has decided.
+                taken = await self._ask_briefly(vm, move) and outcome == "lost"
         except trio.Cancelled:
-            if task.cancelled:
-                metrics.MIGRATIONS.inc("cancelled")
+            if task.cancelled and vm.id in self._inventory.vms:
                 with trio.CancelScope(shield=True):
-                    await self._reclaim_vm(arguments, overrule=True)
+                    await self._end_wait(arguments, vm)
             raise
         metrics.MIGRATIONS.inc("done" if taken else "failed")
+        if outcome == "lost" and not taken:
+            with trio.CancelScope(shield=True):
+                await self._fence.drop(vm.id)
+            raise VmConflictError(
+                f"{vm.name} has left this node, but {move.node_name} has not confirmed its migration",
+                why="another node owns the VM, and restarts it unless the guest has arrived",
+                remedy="find the VM with `novacron vm list`",
+            )
         if taken:
             result: responses.MigrationResult = {
                 "id": vm.id,
@@ -147,8 +196,34 @@ class Settlement:
             }
             await self.remove_copy(task, vm, move, result)
             return
+        # If the lease lapses now, the rollback resumes the VM once it is back.
+        await task.record_undo(Stay(id=vm.id, move=move, stopped=arguments.stopped))
         await self._reclaim_vm(arguments)
         await task.commit(result={"id": vm.id, "name": vm.name, "node": ""})
+
+    async def _compete(self, task: TaskContext, vm: Vm, move: Move) -> Outcome:
+        """Take the VM back by its owner key, unless the destination or a taker was first."""
+        while vm.id in self._inventory.vms:
+            if not self._fence.is_contested(vm.id):
+                return "withdrawn"
+            if outcome := await self._fence.take_back(vm.id):
+                return outcome
+            task.progress(f"waiting for a quorum to tell whether {move.node_name} has the VM")
+            await trio.sleep(OWNER_POLL_SECONDS)
+        return "lost"
+
+    async def _ask_briefly(self, vm: Vm, move: Move) -> bool:
+        with contextlib.suppress(NovaCronError), trio.move_on_after(RETRY_SECONDS):
+            return await self._routes.of(move).has_taken(vm.id, move)
+        return False
+
+    async def _end_wait(self, arguments: Settle, vm: Vm) -> None:
+        if self._fence.is_contested(vm.id):
+            # An operator can vouch for the destination, but not for a node that took the VM from it.
+            await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
+            return
+        metrics.MIGRATIONS.inc("cancelled")
+        await self._reclaim_vm(arguments, overrule=True)
 
     async def _ask_if_destination_has_vm(self, task: TaskContext, vm: Vm, move: Move) -> bool:
         since = time.strftime("%H:%M:%S", time.localtime(clock.wall()))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from novacron.orchestration.fence.migrations import MigrationFence
 from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use
@@ -47,6 +48,7 @@ class MigrationSource:
         provisioner: VmProvisioner,
         storage: StorageServices,
         history: VmHistoryTransfer,
+        fence: MigrationFence,
     ) -> None:
         self._inventory = host.inventory
         self._pools = host.pools
@@ -59,9 +61,17 @@ class MigrationSource:
         shared = SharedStorage(host.pools, context.peers, storage.sharing)
         self.routes = Routes(context, shared, history, self.bitmaps)
         self.offers = OfferBuilder(host, context.own.name)
-        self.settlement = Settlement(host, provisioner, history, self.routes)
+        self.settlement = Settlement(host, provisioner, history, self.routes, fence)
         self.outgoing = OutgoingMigrations(
-            host, context, storage, shared, self.routes, self.offers, self._copies, self.settlement
+            host,
+            context,
+            storage,
+            shared,
+            self.routes,
+            self.offers,
+            self._copies,
+            self.settlement,
+            fence,
         )
 
     async def migrate(

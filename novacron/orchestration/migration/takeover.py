@@ -7,7 +7,9 @@ from functools import partial
 
 import trio
 
+from novacron.database.host_records import Change
 from novacron.errors import NovaCronError
+from novacron.orchestration.fence.migrations import MigrationFence
 from novacron.orchestration.host import Host
 from novacron.orchestration.migration.incoming import IncomingMigration
 from novacron.orchestration.migration.messages import LEAVING, LeavingRequest
@@ -30,7 +32,8 @@ FLUSH_INTERVAL_SECONDS = 0.1
 
 
 class Takeover:
-    def __init__(self, host: Host, receipts: MigrationReceipts) -> None:
+    def __init__(self, host: Host, receipts: MigrationReceipts, fence: MigrationFence) -> None:
+        self._fence = fence
         self._inventory = host.inventory
         self._pools = host.pools
         self._hypervisor = host.hypervisor
@@ -39,6 +42,7 @@ class Takeover:
     async def run_when_released(self, arrival: IncomingMigration, vm: Vm, guest: Guest) -> None:
         """Take the VM over once all of it is safely here and the source has given it up."""
         failure: VmError | None = None
+        refusal: NovaCronError | None = None
         edited = vm.with_hardware(arrival.origin.mapping(arrival.offer).next_hardware(vm))
         waiting = trio.CancelScope()
 
@@ -65,8 +69,13 @@ class Takeover:
                         await trio.sleep(EXIT_SECONDS)
                         waiting.cancel()
             if is_ready := failure is None and not waiting.cancel_called:
-                await self._take_over(arrival, edited, guest)
+                try:
+                    await self._take_over(arrival, edited, guest)
+                except NovaCronError as exc:
+                    refusal = exc  # Raised below: the nursery would wrap it in a group.
             watch.cancel_scope.cancel()
+        if refusal is not None:
+            raise refusal
         if is_ready:
             return
         if failure is None or guest.ended.is_set():
@@ -109,7 +118,10 @@ class Takeover:
                 await state_files.flush(self._pools, vm)
 
     async def _take_over(self, arrival: IncomingMigration, vm: Vm, guest: Guest) -> None:
-        """Take over the migrated VM and resume it. Saving its record is the commit point."""
+        """Take over the migrated VM and resume it.
+
+        The commit point is the change of its owner key if it has one, and else its saved record.
+        """
         move = vm.move
         assert move is not None
         wanted = arrival.offer.machine.wanted
@@ -117,11 +129,19 @@ class Takeover:
         generation = arrival.origin.generation(arrival.offer)
         vm = vm.model_copy(update=arrived | {"generation": generation})
         receipt = arrival.origin.receipt(move.id, vm.id)
-        store = partial(self._receipts.store, receipt)
-        # The start of QEMU may have found the locks that the VM lacked.
-        await self._inventory.modify(
-            vm.id, lambda now: vm.model_copy(update={"taken": now.taken}), store=store
-        )
+
+        def current(now: Vm) -> Vm:
+            # The start of QEMU may have found the locks that the VM lacked.
+            return vm.model_copy(update={"taken": now.taken})
+
+        async def save(changes: tuple[Change, ...] = ()) -> None:
+            store = partial(self._receipts.store, receipt, *changes)
+            await self._inventory.modify(vm.id, current, store=store)
+
+        if arrival.token is None:
+            await save()
+        else:
+            await self._fence.win(current(self._inventory.get(vm.id)), arrival.token, save)
         if arrival.was_running and arrival.offer.running:
             # Until the announcement, the network sends the guest's traffic to the source.
             await overlays.resume_marked(guest, migration.ANNOUNCEMENT)
@@ -142,13 +162,18 @@ class Takeover:
             await self._follow_up_resume(guest)
             if not (await guest.execute("query-status"))["running"]:
                 await guest.pause()
-                deferred = shares_devices(self._pools, self._inventory.get(guest.id).move)
+                deferred = defers_activation(self._pools, self._inventory.get(guest.id).move)
                 await guest.activate_disks(overlays.IO_TIMEOUT_SECONDS, deferred=deferred)
         else:
             await guest.terminate()
             await guest.settled.wait()
 
 
-def shares_devices(pools: Pools, move: Move | None) -> bool:
-    """Return whether both QEMUs have volumes open whose image locks end at each host."""
-    return move is not None and any(has_block_devices(pools, pool) for pool in move.shared)
+def defers_activation(pools: Pools, move: Move | None) -> bool:
+    """Return whether image locks may fail to keep the waiting QEMU from another's volumes.
+
+    Those of block devices end at each host, and a taker's QEMU may run without any.
+    """
+    return move is not None and any(
+        move.competes or has_block_devices(pools, pool) for pool in move.shared
+    )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.frame.controller import BackgroundWork
 from novacron.orchestration.host import Host
@@ -25,16 +26,17 @@ class MigrationServices(FeatureServices):
         host: Host,
         context: NodeContext,
         vms: VmServices,
+        fencing: FenceServices,
         storage: StorageServices,
         images: ImageServices,
         metrics: MetricServices,
     ) -> None:
-        peers = context.peers
+        peers, fence = context.peers, fencing.migrations
         self.history = VmHistoryTransfer(
             host, metrics.usage, vms.replica_status, peers, context.hooks.loads
         )
-        self.source = MigrationSource(host, context, vms.provisioner, storage, self.history)
-        self.destination = MigrationDestination(host, images.images, vms.provisioner, peers)
+        self.source = MigrationSource(host, context, vms.provisioner, storage, self.history, fence)
+        self.destination = MigrationDestination(host, images.images, vms.provisioner, peers, fence)
         self.indexer = ImageIndexer(host.inventory, host.pools, peers)
 
     async def open(self) -> None:

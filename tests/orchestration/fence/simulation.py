@@ -211,6 +211,9 @@ class SimulatedNode:
     def is_busy(self, id):
         return False
 
+    def is_handed_over(self, id):
+        return False
+
     def encode_spec(self, id):
         return None if id in self.world.waits else self.records.get(id)
 

@@ -1,0 +1,119 @@
+"""Faults strike either end of a migration between any two steps of its hand-over.
+
+That takes a few milliseconds, so the random faults of a campaign seldom meet it.
+"""
+
+from __future__ import annotations
+
+import itertools
+from functools import partial
+
+import pytest
+import trio
+
+from novacron.orchestration.fence.keys import OWNER_PREFIX
+from novacron.orchestration.migration.requests import MigrateVm
+from tests.orchestration.qemu_host import create
+from tests.sampling import share
+from tests.simulation import facts
+from tests.simulation.qemu.test_in_cluster import check_writes_go_on
+from tests.simulation.world import simulate
+
+pytestmark = pytest.mark.slow
+
+POINTS = 24
+"""How many of the hand-over's steps are struck, at even distances."""
+FAULT_SECONDS = {"power_off": 130, "kill_node": 1, "freeze_node": 40, "isolate": 40}
+
+
+def begin(fault, host):
+    host.world.links.isolate(host) if fault == "isolate" else getattr(host, fault)()
+
+
+async def heal(world):
+    world.links.heal()
+    for host in world.hosts:
+        if host.boot is not None and host.boot.process.is_frozen:
+            host.thaw_node()
+    await world.start_nodes()
+
+
+async def pause_in_migration(world, kind):
+    """Return a VM, and its source and destination, once the source's QEMU has paused the guest."""
+    source, destination, _ = world.hosts
+    parts, paused = source.boot.parts, trio.Event()
+    storage = {"pool": next(iter(world.storage.servers))}
+    options = storage if kind == "shared" else {"replicate_seconds": 5}
+    vm = await source.boot.call(partial(create, parts, "db", on_node_loss="restart", **options))
+    await trio.sleep(20)
+    assert not facts.shown_on(source, vm.id)["exposed"]
+    [qemu] = source.qemu.qemus()
+    world.trace.listeners.append(
+        lambda _: qemu.migration.status == "pre-switchover" and paused.set()
+    )
+    await source.boot.call(parts.migration.migrate, MigrateVm(vm=vm.id, to=destination.name), "t")
+    await paused.wait()
+    return vm, source, destination
+
+
+def of_nodes(*hosts):
+    processes = [host.boot.process for host in hosts]
+    return lambda process, task: process in processes
+
+
+async def count_steps(world, kind):
+    vm, source, destination = await pause_in_migration(world, kind)
+    is_node, steps = of_nodes(source, destination), itertools.count()
+    inventory = source.boot.parts.inventory.vms
+
+    def count(process, task):
+        if is_node(process, task) and vm.id in inventory:
+            next(steps)
+
+    world.strike(None, where=count)
+    await trio.sleep(5)
+    await check_writes_go_on(world, vm, destination)
+    return next(steps)
+
+
+async def strike_handover(world, kind, fault, victims, steps):
+    vm, source, destination = await pause_in_migration(world, kind)
+    ends = {"source": [source], "destination": [destination], "both": [source, destination]}
+    strike = world.strike(
+        lambda: [begin(fault, host) for host in ends[victims]],
+        after_steps=steps,
+        where=of_nodes(source, destination),
+    )
+    world.trace.listeners.append(
+        lambda _: len(facts.guest_hosts(world, vm.id)) > 1 and world.fail(AssertionError("two run"))
+    )
+    await trio.sleep(1 + FAULT_SECONDS[fault])
+    assert strike.has_struck
+    # Without the copied disks of the destination, or without a quorum, nothing can run it.
+    if fault == "power_off" and (victims == "source" or (victims, kind) == ("destination", "shared")):
+        assert facts.guest_hosts(world, vm.id), "the VM does not run without the lost host"
+    await heal(world)
+    await trio.sleep(100 if victims == "both" else 40)
+    [host] = facts.guest_hosts(world, vm.id)
+    await check_writes_go_on(world, vm, host)
+    assert world.voters.entries(OWNER_PREFIX) == {OWNER_PREFIX + vm.id: host.id.encode()}
+    for one in world.hosts:
+        parts, ids = one.boot.parts, {vm.id} if one is host else set()
+        assert (parts.inventory.vms.keys(), parts.fence.marked) == (ids, ids), one.name
+        assert not parts.tasks.unfinished(), one.name
+
+
+@pytest.mark.parametrize("victims", ["source", "destination", "both"])
+@pytest.mark.parametrize("fault", FAULT_SECONDS)
+@pytest.mark.parametrize("kind", ["shared", "replica"])
+def test_one_node_runs_the_vm_after_a_fault_in_its_hand_over(kind, fault, victims):
+    total = simulate(partial(count_steps, kind=kind), seed=1)
+    first = len(fault + victims + kind)
+    for point in share(range(POINTS), 12, first):
+        steps = 1 + point * total // POINTS
+        options = {"kind": kind, "fault": fault, "victims": victims, "steps": steps}
+        try:
+            simulate(partial(strike_handover, **options), seed=1)
+        except Exception as exc:
+            exc.add_note(f"after {steps} of {total} steps")
+            raise
