@@ -90,7 +90,9 @@ async def strike_handover(world, kind, fault, victims, steps):
     await trio.sleep(1 + FAULT_SECONDS[fault])
     assert strike.has_struck
     # Without the copied disks of the destination, or without a quorum, nothing can run it.
-    if fault == "power_off" and (victims == "source" or (victims, kind) == ("destination", "shared")):
+    if fault == "power_off" and (
+        victims == "source" or (victims, kind) == ("destination", "shared")
+    ):
         assert facts.guest_hosts(world, vm.id), "the VM does not run without the lost host"
     await heal(world)
     await trio.sleep(100 if victims == "both" else 40)

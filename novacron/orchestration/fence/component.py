@@ -21,7 +21,7 @@ class Fencing(Feature["FenceServices"]):
     name: ClassVar[str] = "fence"
     loads: ClassVar[Loads] = Loads.AFTER_READY
     criticality: ClassVar[Criticality] = Criticality.CRITICAL
-    peer_calls: ClassVar[tuple[str, ...]] = ("vm.writes_ended",)
+    peer_calls: ClassVar[tuple[str, ...]] = ("vm.writes_ended", "vm.readiness")
 
     def __init__(self, orchestration: Orchestration, vms: Vms, nodes: Nodes | None) -> None:
         super().__init__(orchestration, vms)

@@ -19,6 +19,7 @@ from novacron.orchestration.fence import awaited
 from novacron.orchestration.fence.cluster_fence import ClusterFence
 from novacron.orchestration.fence.late_writes import LateWrites
 from novacron.orchestration.fence.ownership import VmOwnership
+from novacron.orchestration.fence.start_order import StartOrder
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import (
     Use,
@@ -149,6 +150,7 @@ class HostedVms:
         catalog: VmCatalog,
         ownership: VmOwnership,
         late_writes: LateWrites,
+        start_order: StartOrder,
     ) -> None:
         self._events = host.events
         self._inventory = host.inventory
@@ -164,6 +166,7 @@ class HostedVms:
         self._catalog = catalog
         self._ownership = ownership
         self._late_writes = late_writes
+        self._start_order = start_order
         self.promoting: set[str] = set()
         """Ids of the VMs whose replica is becoming their disks."""
         self.migrating: set[VmId] = set()
@@ -339,6 +342,7 @@ class HostedVms:
         try:
             # Before its turn, or the wait for one VM's fence would hold up all other starts.
             await self._late_writes.shut_out_if_wanted(id)
+            await self._start_order.wait(id)
             if (vm := self._inventory.vms.get(id)) and self._fence.guards.promise(vm):
                 # The published spec is still the former node's, and says nothing of this QEMU.
                 with contextlib.suppress(VmUnavailableError):  # The start checks the lease itself.

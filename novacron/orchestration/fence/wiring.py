@@ -25,6 +25,7 @@ from novacron.orchestration.fence.late_writes import LateWrites
 from novacron.orchestration.fence.migrations import MigrationFence
 from novacron.orchestration.fence.ownership import VmOwnership
 from novacron.orchestration.fence.quorum_check import QuorumCheck
+from novacron.orchestration.fence.start_order import StartOrder
 from novacron.orchestration.frame.controller import BackgroundWork, Loop
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import keeps_failover
@@ -78,8 +79,16 @@ class FenceServices(FeatureServices):
             lambda id: self.hosted.drop(id),
             self.late_writes.shut_out,
         )
+        self.start_order = StartOrder(host, context, self.catalog, query_neighbours)
         self.hosted: HostedVms = HostedVms(
-            host, context, vms, self.fence, self.catalog, self.ownership, self.late_writes
+            host,
+            context,
+            vms,
+            self.fence,
+            self.catalog,
+            self.ownership,
+            self.late_writes,
+            self.start_order,
         )
         self.hosted.is_planned_absence = is_planned_absence
         self.migrations = MigrationFence(self.fence, self.hosted, self._release_for_task)

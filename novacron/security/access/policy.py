@@ -381,6 +381,7 @@ RULES: dict[str, Rule] = {
     "host.reach": Rule(None, node=True),
     "vm.expect": Rule(None, node=True),
     "vm.writes_ended": Rule(None, node=True),
+    "vm.readiness": Rule(None, node=True),
     "balance.read": Rule(None, node=True),
     "balance.start": Rule(None, node=True),
     "balance.progress": Rule(None, node=True),

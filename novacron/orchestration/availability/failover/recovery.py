@@ -29,6 +29,7 @@ from novacron.orchestration.fence.awaited import both
 from novacron.orchestration.fence.core import RANK_DELAY_SECONDS, backoff_seconds
 from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.fence.keys import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
+from novacron.orchestration.fence.start_order import start_ranks
 from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.frame.controller import WHOLE, Controller
 from novacron.orchestration.host import Host
@@ -141,6 +142,7 @@ class VmRecovery:
         self._takeovers = takeovers
         self._ownership = fencing.ownership
         self._late_writes = fencing.late_writes
+        self._start_order = fencing.start_order
         self._neighbours = neighbours
         self._replica_store = takeovers.replica_store
         self._own = neighbours.own
@@ -396,6 +398,8 @@ class VmRecovery:
         notes += notes_on_name(away_vms(self._catalog.cluster), vm.name, vm.id)
         if not vm.replicate_seconds:
             await self._layers.merge_if_needed(vm)
+        if missed := await self._start_order.wait(vm.id, context.progress):
+            notes.append(f"{vm.name} has started before {', '.join(missed)}, which is not ready")
         if vm.wanted == "running" and not self._power.state(vm.id).has_qemu:
             context.progress("starting the VM")
             try:
@@ -556,7 +560,7 @@ class VmRecovery:
     async def _recover_vms_by_rank(self, ids: Sequence[VmId]) -> None:
         """Recover removed nodes' VMs, each after a delay set by this node's placement rank."""
         ranks: dict[VmId, int | str] = {}
-        described = {}
+        described, planned = {}, []
         for id in ids:
             try:
                 record, _ = await self._read_catalog_record(id)
@@ -569,6 +573,7 @@ class VmRecovery:
             except NovaCronError as exc:
                 ranks[id] = str(exc)
                 continue
+            planned.append(plan.vm)
             if record.replicated:
                 ranks[id] = 0
             else:
@@ -577,7 +582,9 @@ class VmRecovery:
             ranks |= await self._takeovers.rank_vms(described, (), {})
         began = trio.current_time()
         self.refusals |= {id: why for id, why in ranks.items() if isinstance(why, str)}
-        for rank, id in sorted((rank, id) for id, rank in ranks.items() if isinstance(rank, int)):
+        turns = start_ranks(planned)  # One at a time, so none may wait for a later one.
+        due = sorted((turns[id], rank, id) for id, rank in ranks.items() if isinstance(rank, int))
+        for _, rank, id in due:
             await trio.sleep_until(began + rank * RANK_DELAY_SECONDS)
             if (known := self._catalog.view().get(id)) is None or not self._needs_recovery(known):
                 continue
