@@ -184,6 +184,7 @@ nav:
       - internals/migration-speed.md
       - internals/migration-disks.md
       - internals/migration-downtime.md
+      - internals/migration-failover.md
       - internals/balancing.md
       - internals/large-clusters.md
       - internals/large-lists.md

@@ -74,7 +74,7 @@ REASONS = {
     # is a matter of the VM's ownership, of which a driver knows nothing.
     "ownership of a guest on devices": {
         "block_devices": """
-            StalledGuests._reconcile StalledGuests._suspects has_block_devices shares_devices
+            StalledGuests._reconcile StalledGuests._suspects has_block_devices defers_activation
         """,
     },
     # The work is about mounts, their locks and their files as such, and other pools have none.

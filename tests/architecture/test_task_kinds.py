@@ -149,7 +149,9 @@ def test_the_table_of_claims_does_what_each_task_declares() -> None:
     for kind, task in generator.task_classes().items():
         if holds := task.TRAITS.holds:
             use = use_of_task(kind)
-            assert holds.failover == failovers[verdict(Use.FAIL_OVER, use)], kind
+            # No claim decides between a migration and a takeover, but the VM's owner key.
+            declared = "suspended" if holds.failover == "competes" else holds.failover
+            assert declared == failovers[verdict(Use.FAIL_OVER, use)], kind
             assert holds.is_brief is (verdict(Use.EDIT, use) is Verdict.WAITS), kind
 
 
