@@ -1,4 +1,4 @@
-"""A host is lost at each step of a migration, with real QEMUs, leases and etcd.
+"""A host is lost at each step of a migration, with real QEMUs and leases.
 
 A loss takes 12 seconds to find, so each test holds several VMs at different steps, and loses them together.
 """
@@ -23,9 +23,10 @@ from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.settlement import Settlement
 from novacron.orchestration.storage.ceph.requests import AddPool
 from novacron.vm.live import migration, mirroring
-from tests.orchestration.availability.failover.test_failover import etcd, sharing  # noqa: F401
+from tests.orchestration import sharing
+from tests.orchestration.availability.failover.test_failover import SharingNode
 from tests.orchestration.disk_contents import mebibytes
-from tests.orchestration.qemu_host import MIB, Host, create, ended, failure, state, until
+from tests.orchestration.qemu_host import MIB, create, ended, failure, state, until
 from tests.sampling import soak_only
 from tests.vm_names import has_vm, vm_named
 from tests.waiting import DEADLINE
@@ -75,23 +76,48 @@ class Holds:
             self.resume[name].set()
 
 
+class Node(sharing.Member):
+    """A member that can lose power without stopping in order."""
+
+    process = SharingNode.process
+
+    async def _run(self, task_status):
+        self.ended = trio.Event()
+        with trio.CancelScope() as self.scope:
+            await super()._run(task_status)
+        self.ended.set()
+
+    def kill(self):
+        """End the node, and leave its QEMUs."""
+        self.cluster.up.discard(self.name)
+        # The components end one by one, and a task would use that time to roll back.
+        self.parts.tasks.close()
+        self.parts.tasks._rollbacks.run = lambda entry: trio.Event().wait()
+        self.scope.cancel()
+        self.host.peers.methods.clear()
+
+    def lose(self):
+        self.host.end()
+        self.kill()
+
+
 @pytest.fixture
-def cluster(new_data_directory, tmp_path, etcd, monkeypatch):  # noqa: F811
-    """Nodes a, b and c, of which a has the VM web, and runs all its migrations at once."""
-    init = Host.__init__
+def cluster(new_data_directory, tmp_path, monkeypatch):
+    """Nodes a, b and c, which run all their migrations at once."""
 
-    def with_more_tasks(self, root):
-        init(self, root)
-        self.orchestration["parallel_tasks"] = 32
+    def member(*arguments):
+        node = Node(*arguments)
+        node.host.orchestration["parallel_tasks"] = 32
+        return node
 
-    monkeypatch.setattr(Host, "__init__", with_more_tasks)
+    monkeypatch.setattr(sharing, "Member", member)
     monkeypatch.setattr(power, "_shut_down", AsyncMock())  # No guest would hear the power button.
 
     @asynccontextmanager
     async def running():
-        async with sharing(new_data_directory, tmp_path, etcd) as (nodes, nursery):
+        async with sharing.cluster_of("abc", new_data_directory, tmp_path, failover=True) as nodes:
             await until(lambda: all(one.parts.migrations.can_compete() for one in nodes), "leases")
-            yield *nodes, nursery
+            yield nodes
 
     return running
 
@@ -190,7 +216,7 @@ def has_restarted(node, name):
     return state(node.parts, name)["taken_from"] is not None
 
 
-async def lose_the_source(a, b, c, nursery, holds, shared, replicated=()):
+async def lose_the_source(a, b, c, holds, shared, replicated=()):
     names = [*shared, *replicated]
     await hold(holds, a, names)
     for name in names:
@@ -206,34 +232,34 @@ async def lose_the_source(a, b, c, nursery, holds, shared, replicated=()):
         assert node is b or (name in shared and name.startswith(COPYING)), name
     holds.resume_all()
     await a.ended.wait()
-    await nursery.start(a.run)
+    await a.boot()
     await assert_settled([a, b, c], names)
     assert not a.parts.inventory.vms
 
 
 async def test_the_source_loses_power_at_each_step(cluster, monkeypatch):
-    async with cluster() as (a, b, c, nursery):
+    async with cluster() as (a, b, c):
         shared = [*STEPS, "prepared-offline", "released-offline"]
         await protect(a, shared, pool="team")
-        await lose_the_source(a, b, c, nursery, Holds(monkeypatch, a), shared)
+        await lose_the_source(a, b, c, Holds(monkeypatch, a), shared)
 
 
 async def test_the_destination_takes_over_from_its_replica_at_each_step(cluster, monkeypatch):
-    async with cluster() as (a, b, c, nursery):
+    async with cluster() as (a, b, c):
         await replicate(a, STEPS, holder=b)
-        await lose_the_source(a, b, c, nursery, Holds(monkeypatch, a), [], STEPS)
+        await lose_the_source(a, b, c, Holds(monkeypatch, a), [], STEPS)
         # No disk is deleted that may have writes which the replica lacked.
         assert {one.vm.name for one in a.parts.trash_store.entries()} >= {*COPYING}
 
 
 @soak_only
 async def test_the_source_loses_power_at_each_step_in_ceph(cluster, monkeypatch, ceph):
-    async with cluster() as (a, b, c, nursery):
+    async with cluster() as (a, b, c):
         try:
             await a.parts.ceph.add(AddPool(**ceph.request()))
             await until(lambda: b.parts.rbd_pools.servers and c.parts.rbd_pools.servers, "the pool")
             await protect(a, STEPS, pool="fast")
-            await lose_the_source(a, b, c, nursery, Holds(monkeypatch, a), STEPS)
+            await lose_the_source(a, b, c, Holds(monkeypatch, a), STEPS)
         finally:
             for node in (a, b, c):
                 await node.parts.rbd_pools.close()
@@ -245,19 +271,19 @@ async def test_a_destination_that_misses_the_loss_of_its_source_loses_the_commit
     """The source is cut off from the quorum only, so both ends go on after the takeover."""
     monkeypatch.setattr(MigrationFence, "wait_lost", lambda *_: trio.Event().wait())
     monkeypatch.setattr(handover, "TAKE_BACK_SECONDS", DEADLINE * 10)
-    async with cluster() as (a, b, c, _):
+    async with cluster() as (a, b, c):
         names = [*COPYING, "released", "prepared-offline"]
         await protect(a, names, pool="team")
         await replicate(a, ["released-replica"], holder=c)
         names.append("released-replica")
         holds = Holds(monkeypatch, a)
         tasks = await hold(holds, a, names)
-        a.cut = True
+        a.has_quorum = False
         await until(lambda: all(has_vm(c.parts, name) for name in names), "the takeovers")
         holds.resume_all()
         for name in ("released", "released-replica"):
             assert "was overtaken" in (await failure(a.parts, tasks[name]))["what"]
-        a.cut = False
+        a.has_quorum = True
         await assert_settled([a, b, c], names)
         assert all(running_on([a, b, c], name) == [c] for name in names)
         assert all(one["state"] != "done" for one in b.parts.tasks.list())
@@ -265,29 +291,29 @@ async def test_a_destination_that_misses_the_loss_of_its_source_loses_the_commit
 
 async def test_both_ends_are_lost(cluster, monkeypatch):
     """Only the node of the destination dies, and its waiting QEMUs stay."""
-    async with cluster() as (a, b, c, nursery):
+    async with cluster() as (a, b, c):
         await protect(a, STEPS, pool="team")
         holds = Holds(monkeypatch, a)
         await hold(holds, a, STEPS)
         a.lose()
-        b.scope.cancel()
-        b.host.peers.methods.clear()
-        holds.resume["won"].set()
+        b.kill()
         detector = c.parts.fence.engine.detector
         await until(lambda: detector.unconfirmed_nodes() == {"a", "b"}, "both losses")
-        assert {b.process(name) for name in STEPS[1:]} == {"T"}
+        # One whose memory stream was open has exited by itself.
+        assert [b.process(name) for name in ("prepared", "released", "won")] == ["T"] * 3
         for node in "ab":
             await c.parts.fencing.declare_lost(node)
         await until(lambda: all(running_on([c], name) for name in STEPS), "the takeovers")
         assert [state(c.parts, name)["taken_from"] for name in STEPS] == [*"aaaaab"]
         holds.resume_all()
         for node in (a, b):
-            await nursery.start(node.run)
+            await node.ended.wait()
+            await node.boot()
         await assert_settled([a, b, c], STEPS)
 
 
 async def test_the_destination_loses_power_at_each_step(cluster, monkeypatch):
-    async with cluster() as (a, b, c, nursery):
+    async with cluster() as (a, b, c):
         await protect(a, STEPS, pool="team")
         await replicate(a, ["released-replica"], holder=c)
         kept = [*COPYING, "released", "released-replica"]
@@ -301,12 +327,12 @@ async def test_the_destination_loses_power_at_each_step(cluster, monkeypatch):
             assert await until_alone([a, c], name) is a
             assert guests[name] in a.parts.power.all_guests()
         assert state((await until_alone([a, c], "won")).parts, "won")["taken_from"] == "b"
-        await nursery.start(b.run)
+        await b.boot()
         await assert_settled([a, b, c], [*kept, "won"])
 
 
 async def test_a_vm_is_protected_on_arrival_and_leaves_nothing_at_the_source(cluster):
-    async with cluster() as (a, b, c, _):
+    async with cluster() as (a, b, c):
         await protect(a, ["db"], pool="team")
         id = vm_named(a.parts.inventory, "db").id
         for source, target in ((a, b), (b, a), (a, c)):
@@ -336,7 +362,7 @@ async def test_the_destination_does_not_learn_the_result_of_its_commit(cluster, 
     async def fail_to_save(*_):
         raise StateUnavailableError("no record")
 
-    async with cluster() as (a, b, c, _):
+    async with cluster() as (a, b, c):
         await protect(a, ["db"], pool="team")
         monkeypatch.setattr(Handovers, "_commit", unanswered)
         if fate == "no record":
@@ -348,7 +374,7 @@ async def test_the_destination_does_not_learn_the_result_of_its_commit(cluster, 
 
 
 async def test_a_vm_is_withdrawn_before_an_earlier_release_opens_its_disks(cluster, monkeypatch):
-    async with cluster() as (a, b, c, _):
+    async with cluster() as (a, b, c):
         await protect(a, ["offered"], pool="team")
         id, receive = vm_named(a.parts.inventory, "offered").id, b.host.peers.methods["vm.offer"]
 
