@@ -1,7 +1,7 @@
 """Batches concurrent commits and applies each at most once.
 
-A committing task sends a batch: its own commit plus any queued ones that touch different keys. If
-it gives up, another task resumes the same batch under the same ticket.
+A committing task sends a batch: the oldest queued commit plus any that touch different keys, which
+need not include its own. If it gives up, another task resumes the same batch under the same ticket.
 """
 
 from __future__ import annotations
@@ -96,8 +96,9 @@ class CommitBatcher:
         if group is not None and group.over:
             _COMMITS.inc("refused" if pending.made is None else "made")
             return pending.made
-        # The other members of a batch go on sending all of it, and it may be on its way now.
-        if group is not None and (group.tries.doubt or group.left < len(group.members)):
+        # Other tasks go on sending a batch that is still in its lane, and it may be on its way now.
+        is_sent = any(lane.group is group for lane in self._lanes)
+        if group is not None and (group.tries.doubt or is_sent):
             _COMMITS.inc("unknown")
             raise StateUnknownError(what, why=group.tries.why, remedy=STATUS_REMEDY)
         _COMMITS.inc("away")
@@ -118,8 +119,9 @@ class CommitBatcher:
     def _withdraw_pending_commit(self, pending: _PendingCommit) -> None:
         if pending.group is None:
             self._queue.remove(pending)
-            return
-        pending.group.left += 1
+        else:
+            pending.group.left += 1
+        # In any lane: this task may have been the last to send a batch that lacks its own commit.
         for lane in self._lanes:
             group = lane.group
             if group is not None and not lane.driven and group.left == len(group.members):

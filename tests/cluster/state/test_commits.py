@@ -10,16 +10,18 @@ from typing import Any
 
 import pytest
 import trio
+import trio.testing
 
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import Commit, Outcome, Ticket
 from novacron.cluster.state.errors import (
+    StateError,
     StateInvalidError,
     StateUnavailableError,
     StateUnknownError,
 )
-from novacron.cluster.state.store import Delete, Expect, Put
+from novacron.cluster.state.store import Delete, Expect, Put, Revision
 from novacron.data_directory import DataDirectory
 from tests.waiting import DEADLINE
 
@@ -177,3 +179,65 @@ async def test_a_commit_whose_batch_others_still_send_is_not_reported_as_unappli
         nursery.start_soon(partial(store.put, "patient", b"", within=DEADLINE))
         nursery.start_soon(give_up)
     assert await store.get("hasty") is not None
+
+
+class Gated:
+    """An endpoint that applies each batch when it is open, and remembers the values."""
+
+    name = "a slow voter"
+
+    def __init__(self) -> None:
+        self.open = trio.Event()
+        self.applied: list[bytes] = []
+
+    async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
+        await self.open.wait()
+        self.applied += [one.changes[0].value for one in commits]  # type: ignore[union-attr]
+        return Outcome(Revision(1, len(self.applied)), (True,) * len(commits))
+
+
+async def errors_of_puts(store: StateClient, seconds: Sequence[float]) -> dict[bytes, StateError]:
+    """Put one key with each timeout at once, so that a task may send only another one's commit."""
+    errors = {}
+
+    async def put(value: bytes, within: float) -> None:
+        try:
+            await store.put("key", value, within=within)
+        except StateError as exc:
+            errors[value] = exc
+
+    async with trio.open_nursery() as nursery:
+        for number, within in enumerate(seconds):
+            nursery.start_soon(put, b"%d" % number, within)
+    return errors
+
+
+ORDERS = 200
+"""Trio runs tasks that are ready together in either order."""
+
+
+async def test_a_commit_that_only_another_task_sends_is_not_reported_as_unapplied(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    async def open_soon(voter: Gated) -> None:
+        await trio.sleep(0.2)
+        voter.open.set()
+
+    for _ in range(ORDERS):
+        voter = Gated()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(open_soon, voter)
+            errors = await errors_of_puts(StateClient("a", lambda one=voter: [one]), (0.1, 5))
+        assert b"0" not in voter.applied or isinstance(errors[b"0"], StateUnknownError)
+
+
+async def test_commits_go_on_after_tasks_have_given_up_on_the_batches_of_others(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    chance = random.Random(0)
+    for _ in range(ORDERS):
+        voter = Gated()
+        store = StateClient("a", lambda one=voter: [one])
+        await errors_of_puts(store, [chance.uniform(0.1, 0.5) for _ in range(8)])
+        voter.open.set()
+        await store.put("key", b"later")
