@@ -14,6 +14,7 @@ from novacron.cluster.fence.core import (
     LATE_SECONDS,
     LEASE_SECONDS,
     MAX_POLL_GAP_SECONDS,
+    STOP_MARGIN_SECONDS,
     HeartbeatMonitor,
     Lease,
     RevisionLog,
@@ -73,6 +74,8 @@ class Heartbeat:
         the watchdog has a new deadline, since the node may fail between a heartbeat and that update."""
         self._stored_seconds = LEASE_SECONDS
         """The longest lease that the last confirmed heartbeat, or any since, has stated."""
+        self._long_since = -math.inf
+        """When this run began to state a long lease. An inherited one may be of any age."""
         self._may_be_overruled = False
         """Whether this node was silent under a long lease, from which ``vm recover`` takes VMs
         without a fence. No lease is renewed until *fenced* has been called."""
@@ -141,6 +144,8 @@ class Heartbeat:
         self._is_in_step = False
         sent_at = self._now()
         self._count += 1
+        if max(self._stored_seconds, self._inherited_seconds) <= LEASE_SECONDS:
+            self._long_since = sent_at
         advertised = self._inherited_seconds = max(lease_seconds, self._inherited_seconds)
         value = str(self._count) if advertised == LEASE_SECONDS else f"{self._count} {advertised:g}"
         changes = [Put(self._key, value.encode())]
@@ -151,8 +156,7 @@ class Heartbeat:
         self._last, self._is_in_step = revision, True
         # Again: the watchdog of an earlier, shorter heartbeat may have been marked meanwhile.
         self._inherited_seconds = max(lease_seconds, self._inherited_seconds)
-        if self._stored_seconds > LEASE_SECONDS and self.lease.short_seconds_left(self._now()) <= 0:
-            self._may_be_overruled = True
+        self._may_be_overruled |= self._was_silent_under_long_lease()
         self._stored_seconds = advertised
         if self._may_be_overruled and may_resume:
             self._may_be_overruled = False
@@ -160,6 +164,15 @@ class Heartbeat:
         if not self._may_be_overruled:
             self.lease.renew(sent_at, lease_seconds)
         return True
+
+    def _was_silent_under_long_lease(self) -> bool:
+        """Earlier silence does not count: under a short lease, only a fence takes a VM."""
+        now = self._now()
+        return (
+            self._stored_seconds > LEASE_SECONDS
+            and self.lease.short_seconds_left(now) <= 0
+            and now - self._long_since >= LEASE_SECONDS - STOP_MARGIN_SECONDS
+        )
 
 
 class LeaseWait(Record):

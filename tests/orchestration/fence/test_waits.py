@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from novacron import responses
-from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX, parse_lease_seconds
+from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX, Heartbeat, parse_lease_seconds
 from novacron.cluster.fence.stragglers import max_wait_seconds
 from novacron.cluster.state.store import Put
 from novacron.orchestration.availability.failover.lost_leases import judge_lease, wait_for_silence
@@ -20,7 +20,7 @@ from novacron.orchestration.fence.keys import OWNER_PREFIX, TAKEN_PREFIX
 from novacron.orchestration.host.failover_waits import WAITS
 from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError
-from tests.orchestration.fence.simulation import Line, World
+from tests.orchestration.fence.simulation import Line, Memory, World
 
 
 def quick_world(seed=0, nodes=3):
@@ -167,6 +167,42 @@ def test_a_node_that_was_silent_under_a_long_lease_resumes_no_vm_that_was_recove
         node.messages = math.inf
         await trio.sleep(30)
         assert id not in node.records
+
+
+@pytest.mark.parametrize("stop_after", [7, 8.5])
+def test_a_vm_runs_on_if_the_short_lease_ends_while_a_clean_stop_asks_for_the_long_one(stop_after):
+    world = quick_world()
+    node, id = world.nodes[-1], world.vms[-1]
+
+    @world.play
+    async def story(nursery):
+        await trio.sleep(0.3)
+        nursery.start_soon(world.stall_voters, 10, math.inf)
+        await trio.sleep(stop_after)
+        await node.failover.leave()
+        node.kill(host=False)
+        await trio.sleep(30)
+        assert stored_lease_seconds(world, node) == 600
+        assert world.where(id) == [node.id]
+
+
+async def test_a_long_heartbeat_whose_answer_outlasts_a_short_lease_may_have_been_overruled():
+    memory, now, checks = Memory(), [0.0], []
+
+    async def commit(expected, changes, *, within):
+        now[0] += answer_seconds
+        return memory.commit(expected, changes)
+
+    async def get(key, *, within):
+        return memory.entries.get(key)
+
+    store = SimpleNamespace(commit=commit, get=get)
+    heart = Heartbeat(store, "a", lambda: checks.append(now[0]), lambda: now[0])
+    answer_seconds = 1
+    await heart.send()
+    answer_seconds = 12
+    await heart.send(600)
+    assert checks == [13]
 
 
 def test_the_manual_lists_exactly_the_waits_that_a_node_can_show():
