@@ -34,7 +34,7 @@ def _format_recovered(args: argparse.Namespace, task: responses.Task) -> str:
 COMMANDS = [
     Command(
         "recover - Recover a failed node's VM on another node",
-        "Start a VM of a failed node on another node, from a shared pool or from its replica. The guest\nboots as after a power failure. The old node must be removed or confirmed to be off; if it\nreturns, it releases the VM.\n\n--node-is-off asserts that the host is powered off. A node that was only stopped leaves its VMs\nrunning. The option ends every wait for the node once that has sent no heartbeat for 12 seconds.\nIt skips no lock-out by Ceph or a SAN, and no lock on a disk. If the assertion is wrong, a VM with\na replica runs twice, and two writers destroy disks that neither a lock-out nor locks protect.",
+        "Start a VM of a failed node on another node, from a shared pool or from its replica. The guest\nboots as after a power failure. The old node must be removed or confirmed to be off; if it\nreturns, it releases the VM.\n\n--node-is-off asserts that the host is powered off. A node that was only stopped leaves its VMs\nrunning. The option ends every wait for the node, and its lease after 12 seconds of silence.\nIt skips no lock-out by Ceph or a SAN, and no lock on a disk. If the assertion is wrong, a VM with\na replica runs twice, and two writers destroy disks that neither a lock-out nor locks protect.",
         {
             "novacron vm recover db --on node-b": "after `novacron node remove` of its node",
             "novacron vm recover db --on node-b --node-is-off": "its node may return later",

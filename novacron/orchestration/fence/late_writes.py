@@ -242,7 +242,8 @@ class LateWrites:
             "holds until its QEMU has ended or its NFS lease expires"
         )
         seconds = self._lock_seconds(self._pools.get(pool))
-        end = self._exposed_since[vm.id] + seconds
+        # The VM may have been dropped since it was confirmed, and its caller is about to see that.
+        end = self._exposed_since.get(vm.id, trio.current_time()) + seconds
         timed = timed_wait("locks", end - trio.current_time())
 
         def report(text: str) -> None:

@@ -507,12 +507,13 @@ class VmRecovery:
         await self._wait_for_silence(id)
         record, revision = await self._read_catalog_record(id)
         owner = await self._read_failover_owner(id)
-        self._judge_lease(record, owner, is_off=True)
+        lease = self._judge_lease(record, owner, is_off=True)
         await self._check_nodes_down(id, record, confirmed=True)
         # The VM's node is not notified: if it returns, the VM reappears.
         expected = [
             VMS.expect(id, revision),
             Expect(OWNER_PREFIX + id, owner.revision if owner else None),
+            *([lease.silence] if lease.silence else []),
         ]
         changes = [VMS.delete(id), Delete(OWNER_PREFIX + id), Delete(SPEC_PREFIX + id)]
         if await (await self._cluster_collections()).commit(expected, changes) is None:
