@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import trio
 
+from novacron.units import MIB
 from tests.simulation import facts
-from tests.simulation.calls import call
+from tests.simulation.calls import call, run_task
 from tests.simulation.qemu.test_in_cluster import protected_vm
 from tests.simulation.world import simulate
 
@@ -49,3 +50,20 @@ def test_a_node_stops_promptly_while_a_migration_removes_its_copy():
         return boot.exit_code, hosts, facts.has_record(source, vm.id)
 
     assert simulate(scenario, seed=1) == (0, ["n2"], False)
+
+
+def test_a_guest_that_has_a_disk_error_during_its_migration_runs_again():
+    async def scenario(world):
+        source, destination, _ = world.hosts
+        fields = {"name": "batch", "pool": "nfs", "memory_bytes": 64 * MIB, "disk_bytes": MIB}
+        await run_task(source, "vm.create", **fields)
+        [id] = source.boot.parts.inventory.vms
+        # Its locks expire while it is frozen, so its next write fails.
+        world.strike(source.freeze, where=is_in("_transfer_vm"))
+        world.scheduler.call_later(22, source.thaw)
+        await call(source, "vm.migrate", vm=id, to=destination.name)
+        await trio.sleep(45)
+        has_failed = any("(io-error)" in event.text for event in world.trace.events)
+        return has_failed, len(facts.guest_hosts(world, id))
+
+    assert simulate(scenario, seed=1) == (True, 1)

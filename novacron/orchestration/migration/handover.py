@@ -53,6 +53,7 @@ class Handover:
 
     async def switch_over(self, guest: Guest, mirrors: Sequence[Mirror]) -> None:
         """Bring the rest of a guest that QEMU has paused to the destination, and hand it over."""
+        _check_no_disk_error(guest)
         await mirroring.complete_mirrors(guest, mirrors)
         await migration.send_rest(guest)
         # Until its migration is complete, QEMU itself would resume the guest after a failure.
@@ -144,3 +145,13 @@ class Handover:
                 f"{vm.name} was stopped during its migration", remedy="retry the migration"
             )
         return vm.model_copy(update={"move": self._move})
+
+
+def _check_no_disk_error(guest: Guest) -> None:
+    """The destination would take the pause for an operator's, and so never end it."""
+    if guest.disk_errors.failed:
+        raise VmConflictError(
+            f"cannot migrate {guest.name}",
+            why="an I/O error on one of its disks has paused it meanwhile",
+            remedy="wait until it continues, and migrate it again",
+        )
