@@ -52,6 +52,9 @@ async def why_not_recovered(world, workload, liveness):
         if tasks := host.boot.parts.tasks.list("active"):
             task = tasks[0]
             return "hung task", f"{task['kind']} of {task['subject']} is {task['state']} on {host}"
+        for id, record in host.boot.parts.inventory.vms.items():
+            if pending := facts.shown_on(host, id)["pending_rollback"]:
+                return "hung task", f"{record.name} on {host} has a pending rollback: {pending}"
     for vm in workload.vms:
         if why := _why_wrong_in_world(world, vm, liveness):
             return "recovery", why
@@ -73,8 +76,6 @@ def _why_wrong_in_world(world, vm, liveness):
         return f"{vm.name} should {place}, but has a QEMU on {hosts or 'no host'}"
     if should_run and (liveness.is_down(vm) or not facts.guest_hosts(world, vm.id)):
         return f"the guest of {vm.name} on {holders[0]} does not write"
-    if shown["pending_rollback"]:
-        return f"{vm.name} has a pending rollback: {shown['pending_rollback']}"
     if should_run and shown["exposed"]:
         return f"{vm.name} is not protected again: {shown['exposed']}"
     return ""
@@ -113,4 +114,5 @@ async def learn_outcomes(world, workload, report):
         # A replica has no snapshots.
         if (lost := vm.snapshots - snapshots) and not vm.has_replica:
             report("lost snapshot", f"{vm.name} lacks the confirmed {min(lost)}", vm)
-        vm.snapshots = snapshots
+        # The node itself removes those that an interrupted export or backup has left.
+        vm.snapshots = {name for name in snapshots if name.startswith("snapshot-")}

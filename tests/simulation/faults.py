@@ -254,28 +254,28 @@ class CommitLate(Fault):
 
 
 class SlowVoters(Fault):
-    """The voters' disks stall half of the time. The victim often loses power meanwhile."""
+    """The voters' disks stall again and again. The victim often loses power meanwhile."""
 
     name, weight, has_sequel, slows_state = "slow_voters", 1, True, True
 
     def begin(self):
-        self._seconds = self.random.choice((0.5, 2.0, 3.5))
+        self._seconds, self._period = self.random.choice(((0.5, 1.0), (3.5, 7.0), (4.5, 7.0)))
         self._stall()
-        return f"the voters stall for {self._seconds} s in every {2 * self._seconds} s"
+        return f"the voters stall for {self._seconds} s in every {self._period} s"
 
     def _stall(self):
         self.world.voters.stall(self._seconds)
 
     async def last(self):
-        for _ in range(round(self.random.uniform(20, 50) / (2 * self._seconds))):
-            await trio.sleep(2 * self._seconds)
+        for _ in range(round(self.random.uniform(20, 50) / self._period)):
+            await trio.sleep(self._period)
             self._stall()
         if self.random.random() < 0.7:
             self.world.trace.record("fault", f"{self.host} loses power while the voters are slow")
             self.host.power_off()
         self.sequel_over.set()
         while True:
-            await trio.sleep(2 * self._seconds)
+            await trio.sleep(self._period)
             self._stall()
 
     async def end(self):
