@@ -16,7 +16,7 @@ from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.qemu_host import create
 from tests.sampling import share
 from tests.simulation import facts
-from tests.simulation.qemu.test_in_cluster import check_writes_go_on
+from tests.simulation.qemu.test_in_cluster import check_writes_go_on, migrate, protected_vm
 from tests.simulation.world import simulate
 
 pytestmark = pytest.mark.slow
@@ -119,3 +119,18 @@ def test_one_node_runs_the_vm_after_a_fault_in_its_hand_over(kind, fault, victim
         except Exception as exc:
             exc.add_note(f"after {steps} of {total} steps")
             raise
+
+
+def test_a_vm_that_cannot_fail_over_keeps_no_deadline_from_its_migration():
+    async def scenario(world):
+        source, destination, _ = world.hosts
+        vm = await protected_vm(world, source)
+        for host in world.hosts:
+            host.boot.parts.hosted.failover_obstacle = lambda vm: "its ISO is in a local pool"
+        await trio.sleep(5)
+        assert not world.voters.entries(OWNER_PREFIX)
+        await migrate(source, destination, vm)
+        await trio.sleep(30)
+        await check_writes_go_on(world, vm, destination)
+
+    simulate(scenario, seed=1)

@@ -161,11 +161,14 @@ class Handovers:
         if await self._commit(id, token, removal) is None:
             return False
         self._known.note(id, None)
-        if id in self.awaited:
-            self.awaited.discard(id)
-            await self._engine.disarm_watchdog(id)
+        await self.end_deadline(id)
         await register(False)
         return True
+
+    async def end_deadline(self, id: VmId) -> None:
+        """Let an awaited VM run without a lease. Call before its record is saved without a mark."""
+        self.awaited.discard(id)
+        await self._engine.disarm_watchdog(id)
 
     async def _commit(
         self, id: VmId, token: Revision, changes: list[Put] | list[Delete]

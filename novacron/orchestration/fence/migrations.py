@@ -127,13 +127,17 @@ class MigrationFence:
             engine.handovers.awaited.discard(vm.id)
 
     async def win(
-        self, vm: Vm, token: Revision, save: Callable[[tuple[Change, ...]], Awaitable[None]]
+        self, vm: Vm, token: Revision | None, save: Callable[[tuple[Change, ...]], Awaitable[None]]
     ) -> None:
         """Compete for a VM that its source has released, and *save* its record with some changes.
 
         Raises NovaCronError, and saves nothing, unless this node has won.
         """
         assert vm.move is not None
+        if token is None:  # The VM has no owner key, so no node can take it over.
+            await self._engine().handovers.end_deadline(vm.id)
+            await save(())
+            return
         # No other node has the copied disks, nor a replica of them yet.
         spec = self._hosted.describe(vm) if _stays_in_place(vm) else None
         register = partial(self._register, vm.id, save)

@@ -138,10 +138,10 @@ class Takeover:
             store = partial(self._receipts.store, receipt, *changes)
             await self._inventory.modify(vm.id, current, store=store)
 
-        if arrival.token is None:
-            await save()
-        else:
+        if move.competes:
             await self._fence.win(current(self._inventory.get(vm.id)), arrival.token, save)
+        else:
+            await save()
         if arrival.was_running and arrival.offer.running:
             # Until the announcement, the network sends the guest's traffic to the source.
             await overlays.resume_marked(guest, migration.ANNOUNCEMENT)
