@@ -196,6 +196,7 @@ nav:
       - internals/disk-errors.md
       - internals/state.md
       - internals/shutdown.md
+      - internals/failover-in-tasks.md
       - internals/outages.md
       - internals/shared-directory-fencing.md
       - internals/nfs-late-writes.md

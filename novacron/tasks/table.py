@@ -88,14 +88,18 @@ class TaskTable:
 
     def busy(self, id: str) -> str:
         """Return the kind of the task that holds the VM or image *id*, or an empty string."""
+        return task.kind if (task := self.holder(id)) else ""
+
+    def holder(self, id: str) -> Task | None:
+        """Return the task that holds the VM or image *id*, also to retry its rollback."""
         return next(
             (
-                entry.task.kind
+                entry.task
                 for entry in self._unfinished.values()
                 if (entry.task.state not in ENDED or entry.retrying_rollback)
                 and id in entry.task.holds
             ),
-            "",
+            None,
         )
 
     def all_busy(self) -> dict[str, str]:

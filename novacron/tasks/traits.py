@@ -69,7 +69,7 @@ class Holding(Record):
     """What becomes of the VM's fail-over meanwhile.
 
     ``stays``: the task changes only the process, so another node may take the VM at any time.
-    ``yields``: it changes overlays, only under the VM's lease, and a takeover cancels it.
+    ``yields``: it changes overlays, only through ``SharedVolumes``, and a takeover cancels it.
     ``competes``: it migrates the VM, which a takeover wins unless the destination is first.
     ``suspended``: no other node may take the VM until the task has ended.
     """

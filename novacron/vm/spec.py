@@ -512,6 +512,11 @@ class Vm(VmSpec):
     that no copy and no snapshot has it."""
     importing: Annotated[VmImport | None, Since(8, _IMPORT), OMITTED_IF_EMPTY] = None
     """The import that the disks depend on; it goes with the last disk's :attr:`Disk.restoring`."""
+    leftovers: Annotated[
+        tuple[tuple[str, str], ...], Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY
+    ] = ()
+    """The pool and name of each file that a task is creating or deleting while another node may take
+    the VM over. Whichever node has the VM afterwards deletes those that the VM does not use."""
 
     @property
     def is_arriving(self) -> bool:

@@ -32,9 +32,12 @@ PINNED = {
     "balancing waits for the recovery of a VM": "vm.recover",
     "balancing waits for the restore of all VMs": "backup.restore_all",
     "balancing waits for the shutdown": "cluster.shutdown",
-    "claims as backup's task": "backup.cleanup backup.prepare",
+    "claims as brief task": "backup.cleanup backup.prepare site.cleanup site.prepare",
     "claims as launch": "vm.grow vm.restart vm.start vm.stop",
-    "claims as round's task": "site.cleanup site.prepare",
+    "claims as overlay task": """
+        vm.clean_up vm.clone vm.export.cleanup vm.export.prepare vm.merge vm.snapshot
+        vm.snapshot.delete
+    """,
     "ends the guest": "vm.delete vm.restart vm.stop",
     "gives up scrapped pools": "vm.delete vm.snapshot.delete",
     "hands the VM over": "vm.migrate vm.settle",
@@ -159,7 +162,10 @@ PINNED = {
         site.step.stop site.step.test site.switch site.take site.test site.verify source.cancel
         source.import source.take vm.arrive vm.cdrom.change vm.fetch vm.grow
     """,
-    "yields to fail-over": "site.cleanup site.prepare",
+    "yields to fail-over": """
+        backup.cleanup backup.prepare site.cleanup site.prepare vm.clean_up vm.clone
+        vm.export.cleanup vm.export.prepare vm.merge vm.snapshot vm.snapshot.delete
+    """,
 }
 """Each result, with all the kinds for which it holds."""
 

@@ -80,7 +80,9 @@ async def _export(pools: Pools, machine: Vm, boot: dict[str, Image], path: Path)
             file.write(data)
 
         state = {"uefi-variables.fd": b"variables"}
-        return await export(pools, machine, send, images=boot, state=state)
+        return await export(
+            pools, machine, send, images=boot, state=state, confirm=trio.lowlevel.checkpoint
+        )
 
 
 async def _import(pools: Pools, path: Path, id: str) -> UnpackedVm:

@@ -81,12 +81,17 @@ class ResourceOwners:
         key = self._ownership_key(resource)
         return await self._store.commit([Expect(key, token)], [Delete(key), *also]) is not None
 
-    async def commit_as_owner(self, resource: str, token: Revision, *changes: Put) -> bool:
-        """Commit *changes* only while *token* is current; return False if it is stale."""
-        return (
-            await self._store.commit([Expect(self._ownership_key(resource), token)], changes)
-            is not None
-        )
+    async def commit_as_owner(self, resource: str, token: Revision, change: Put) -> bool:
+        """Commit *change* only while *token* is current; return False on a conflict.
+
+        A commit that got no response may still apply, but never after a later one.
+        """
+        before = await self._store.get(change.key)
+        expected = [
+            Expect(self._ownership_key(resource), token),
+            Expect(change.key, before.revision if before else None),
+        ]
+        return await self._store.commit(expected, [change]) is not None
 
     async def take_over(
         self, resources: Mapping[Resource, Vacancy], *also: Put, only_if: Sequence[Expect] = ()

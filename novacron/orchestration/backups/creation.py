@@ -28,7 +28,7 @@ from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, snapshot_name
-from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.fence import Fence, check_same_stay
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.nodes.vm_catalog.records import VMS
@@ -218,6 +218,7 @@ class BackupCreation:
                 f"cannot back up {vm.name}",
                 why="the VM was deleted or taken over during the backup",
             )
+        check_same_stay(now, vm)
 
     async def _outline(self, target: str) -> ClusterOutline | None:
         """None without a quorum: a restore takes a VM that an outline lacks for deleted."""

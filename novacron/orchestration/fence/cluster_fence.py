@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from typing import TYPE_CHECKING, Final
 
 import trio
 
+from novacron.cluster.fence.core import LEASE_SECONDS
+from novacron.cluster.state.errors import StateError
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.files.stored import Stored
 from novacron.orchestration.fence import MARK_KIND
-from novacron.orchestration.fence.engine import Failover
+from novacron.orchestration.fence.engine import RETRY_SECONDS, Failover
 from novacron.orchestration.fence.guards import VmGuards
 from novacron.orchestration.host.failover_checks import failover_blocker
 from novacron.orchestration.host.hooks import FenceVerdict
@@ -62,13 +65,19 @@ class ClusterFence:
         self._replication = replication
         self.marked: set[VmId] = set()
         """Ids of the VMs that other nodes may take over."""
+        self.withdrawn_by: dict[VmId, str] = {}
+        """By VM id: the id of the last task that has suspended its fail-over."""
         self.engine: Failover | None = None
         self._connected = trio.Event()
         self.too_large: dict[VmId, str] = {}
         """Why a protected VM's record does not fit the cluster state, by id."""
         for vm in inventory.vms.values():
             self._note_record_size(None, vm)
-        inventory.observers.append(self._note_record_size)
+        inventory.observers += self._note_record_size, self._forget_departed
+
+    def _forget_departed(self, before: Vm | None, vm: Vm | None) -> None:
+        if before is not None and vm is None:
+            self.withdrawn_by.pop(before.id, None)
 
     def _note_record_size(self, before: Vm | None, vm: Vm | None) -> None:
         """Track the VMs that an earlier release, an import or a restore stored too large."""
@@ -141,6 +150,42 @@ class ClusterFence:
                 self.deadline(vm.id, vm.name)
             else:
                 await self.engine.publisher.wait_published(vm.id, vm.name)
+
+    async def publish(self, vm: Vm) -> None:
+        """Store the spec of *vm* even during a task, and then confirm the lease."""
+        with trio.move_on_after(LEASE_SECONDS):
+            while True:
+                await self.wait_settled(vm.id)
+                if self.engine is None or vm.id not in self.marked:
+                    return
+                with contextlib.suppress(StateError):
+                    if await self.engine.publisher.publish_now(vm.id, vm.name):
+                        self.deadline(vm.id, vm.name)
+                        return
+                await trio.sleep(RETRY_SECONDS)
+        raise VmUnavailableError(
+            f"cannot change the disks of {vm.name} now",
+            why="this node cannot reach a quorum, and another node may take the VM over",
+            remedy="check the voters with `novacron cluster status`",
+        )
+
+    async def withdraw(self, id: VmId, name: str, task_id: str) -> None:
+        """Suspend the VM's fail-over until the task with *task_id* has ended."""
+        self.withdrawn_by[id] = task_id
+        await self.release(id, name)
+
+    async def release(self, id: VmId, name: str) -> None:
+        """Take the VM out of fail-over until it is claimed again. Raises NovaCronError."""
+        while id in self.marked:
+            with trio.move_on_after(QUORUM_WAIT_SECONDS):
+                await self.wait_settled(id)
+            self.deadline(id, name)
+            assert self.engine is not None
+            if not self.engine.is_stopping:
+                await self.engine.release_vm(id, name)
+                return
+            # The task is interrupted like any other, or gets the next engine.
+            await trio.sleep(ENGINE_POLL_SECONDS)
 
     def exposed(self, vm: Vm) -> str:
         """Return why *vm* could not fail over now despite its policy, or an empty string."""

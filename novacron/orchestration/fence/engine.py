@@ -407,6 +407,11 @@ class Failover:
             finally:
                 if id not in self._hosted.marked_ids():  # Nothing would renew its deadline.
                     await self.disarm_watchdog(id)
+            if self._hosted.is_busy(id):  # That task has found no mark, and so nothing to release.
+                await self.disarm_watchdog(id)
+                await self._hosted.unmark_for_failover(id)
+                self.notify_settled()
+                return
             # A task that began before the mark has not published what it changes.
             described = self._hosted.encode_spec(id) or described
             description = Put(SPEC_PREFIX + id, described)

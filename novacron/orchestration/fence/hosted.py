@@ -23,6 +23,7 @@ from novacron.orchestration.fence.start_order import StartOrder
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import (
     Use,
+    creates,
     keeps_failover,
     yields_to_failover,
 )
@@ -33,6 +34,7 @@ from novacron.orchestration.nodes.vm_catalog.service import VmCatalog
 from novacron.orchestration.vms.replica_status import Replicated
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.kinds import holding_of
+from novacron.tasks.record import Task
 from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Image, Vm, WriteFence
@@ -53,6 +55,8 @@ NEWER_SPEC_LABEL: Final = "novacron.newer-spec"
 """A host label that no host has. Releases without spec versions refuse a VM that requires it."""
 IN_ROUND_LABEL: Final = "novacron.in-round"
 """Likewise, for the releases that do not know :attr:`Description.in_round`."""
+LEFTOVERS_LABEL: Final = "novacron.leftovers"
+"""Likewise, for release 290191266 and earlier ones, which would keep a committed overlay."""
 SURRENDER_LABEL: Final = "novacron.surrendered"
 """Likewise, for those that would neither check their own host nor shut out late writes."""
 
@@ -86,7 +90,8 @@ class Description(Stored):
     """Stamp of each pool as seen on :attr:`node`, the id of the VM's node."""
     node: str = ""
     in_round: bool = False
-    """Whether a round to another site is changing its shared volumes, which may be ahead of it."""
+    """Whether its shared volumes may be ahead of it. Only release 290191266 and earlier ones set
+    this, during a round to another site."""
     surrender: Annotated[Surrender | None, OMITTED_IF_EMPTY] = None
     fence: Annotated[WriteFence | None, OMITTED_IF_EMPTY] = None
     """What ends the writes of :attr:`node` in the VM's shared directories, if anything does."""
@@ -108,8 +113,8 @@ class Description(Stored):
     def encode(self) -> bytes:
         """Serialise the VM spec so that a release too old for its settings refuses to start it."""
         vm = self.machine
-        if self.in_round:
-            vm = vm.model_copy(update={"where": vm.where | {IN_ROUND_LABEL: "yes"}})
+        if vm.leftovers:
+            vm = vm.model_copy(update={"where": vm.where | {LEFTOVERS_LABEL: "yes"}})
         if self.surrender or self.has_late_writes:
             vm = vm.model_copy(update={"where": vm.where | {SURRENDER_LABEL: "yes"}})
         if required_version(vm) == FIRST_SPEC_VERSION:
@@ -132,12 +137,20 @@ class Description(Stored):
                 why=exc.errors(include_input=False)[0]["msg"],
                 remedy="upgrade this node",
             ) from exc
-        added = NEWER_SPEC_LABEL, IN_ROUND_LABEL, SURRENDER_LABEL
+        added = NEWER_SPEC_LABEL, IN_ROUND_LABEL, LEFTOVERS_LABEL, SURRENDER_LABEL
         where = {key: one for key, one in found.machine.where.items() if key not in added}
         vm = found.machine.model_copy(update={"where": where})
         return found.model_copy(
             update={"machine": vm, "holder": found.holder or found.newer_holder}
         )
+
+
+def _taken_over_error(task: Task) -> VmUnavailableError:
+    return VmUnavailableError(
+        f"{task.kind} of {task.subject} was cancelled",
+        why="another node has taken the VM over",
+        remedy="find the VM with `novacron vm list`, and run the operation again",
+    )
 
 
 class HostedVms:
@@ -199,9 +212,11 @@ class HostedVms:
             return True
         if vm is not None and id in self.migrating:
             return False
-        if yields_to_failover(self._tasks.busy(id)) and id not in self.promoting:
-            vm = self._inventory.vms.get(id)
-            return not all(keeps_failover(one.kind, vm) for one in self._tasks.active(id))
+        task = self._tasks.holder(id)
+        if task and yields_to_failover(task.kind) and id not in self.promoting:
+            # Not the tasks that wait behind it: each suspends fail-over when its turn comes.
+            is_withdrawn = creates(task, id) or self._fence.withdrawn_by.get(id) == task.id
+            return is_withdrawn or not keeps_failover(task.kind, vm)
         return self._is_being_changed(id)
 
     def _is_being_changed(self, id: VmId) -> bool:
@@ -238,7 +253,6 @@ class HostedVms:
             pool_ids=ids,
             pool_stamps={name: self._pools.stamp(self._pools.get(name)) for name in pools},
             node=self._own.id,
-            in_round=bool(pools) and yields_to_failover(self._tasks.busy(id)),
             surrender=surrender,
             fence=self._fence.guards.promise(vm) if pools else None,
         ).encode()
@@ -408,6 +422,9 @@ class HostedVms:
             await self._trash_superseded(vm)
         # Without a record, nothing restarts the VM.
         await self._inventory.drop(id)
+        for task in self._tasks.active(id):
+            if yields_to_failover(task.kind):
+                self._tasks.fail(task.id, _taken_over_error(task))
         if guest is not None:
             # A killed process writes nothing, even if a hung disk keeps it from exiting.
             with trio.move_on_after(KILL_WAIT_SECONDS):

@@ -130,7 +130,7 @@ class Publisher:
             case "claim" if described is not None:
                 await self._engine.claim_vm(id, described)
             case "describe" if described is not None:
-                await self._publish_vm_spec(id, described)
+                await self._publish_vm_spec(id)
             case "release":
                 await self._engine.release_vm(id, id)
             case "adopt":
@@ -138,9 +138,12 @@ class Publisher:
             case "yield":
                 await self._yield_to_owner(id)
 
-    async def _publish_vm_spec(self, id: VmId, described: bytes) -> None:
+    async def _publish_vm_spec(self, id: VmId) -> None:
         async with self._lock:
-            token = self._owned.get(id)
+            # Under the lock, so that no spec replaces a later one.
+            token, described = self._owned.get(id), self._hosted.encode_spec(id)
+            if described is None or described == self._published.get(id):
+                return
             # If the write gets no response, either version may be stored.
             self._published.pop(id, None)
             description = Put(SPEC_PREFIX + id, described)
@@ -148,6 +151,15 @@ class Publisher:
                 partial(self._owners.commit_as_owner, id, token, description)
             ):
                 self._published[id] = described
+
+    async def publish_now(self, id: VmId, name: str) -> bool:
+        """Return whether no node can take the VM over with an earlier spec. Raises NovaCronError."""
+        if (described := self._hosted.encode_spec(id)) is None:
+            await self._engine.release_vm(id, name)
+            return True
+        if described != self._published.get(id):
+            await self._publish_vm_spec(id)
+        return not self.is_spec_unpublished(id)
 
     async def _yield_to_owner(self, id: VmId) -> None:
         """Drop a VM that another node owns, e.g. after a restore of the local records."""

@@ -13,7 +13,6 @@ from novacron.environment.host_files import HostFiles
 from novacron.environment.probes.system import probe_virtualisation
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.fence.cluster_fence import (
-    ENGINE_POLL_SECONDS,
     QUORUM_WAIT_SECONDS,
     ClusterFence,
 )
@@ -31,7 +30,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import keeps_failover
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import fencing_gaps
-from novacron.orchestration.host.fence import Fence, guard_of
+from novacron.orchestration.host.fence import Fence, shares_volumes
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.vm_catalog.service import VmCatalog
@@ -91,7 +90,7 @@ class FenceServices(FeatureServices):
             self.start_order,
         )
         self.hosted.is_planned_absence = is_planned_absence
-        self.migrations = MigrationFence(self.fence, self.hosted, self._release_for_task)
+        self.migrations = MigrationFence(self.fence, self.hosted, self.fence.release)
         self.quorum = QuorumCheck(context, self.fence, self.ownership)
         self.stalled_guests = vms.stalled_guests
         self._hypervisor = "none"
@@ -157,7 +156,7 @@ class FenceServices(FeatureServices):
             await self.fence.engine.leave()
 
     async def before_task(self, task: Task) -> None:
-        """Pause a VM's replication and fail-over, so no node starts it half-changed by *task*."""
+        """Pause a VM's replication, and its fail-over if a node could start it half-changed."""
         for id in map(VmId, task.holds):
             await self.hosted.wait_started(id)
             if (vm := self._host.inventory.vms.get(id)) and task.holding.effect != "settle":
@@ -177,35 +176,16 @@ class FenceServices(FeatureServices):
                 if task.holding.failover == "stays":
                     continue
                 self.fence.deadline(id, task.subject)
-                assert self.fence.engine is not None
                 # Without QEMU, qemu-img would change the volumes, and nothing fences that.
-                is_unfenced = (
-                    vm
-                    and guard_of(self._host.pools, vm)
-                    and not self._host.power.state(id).has_qemu
-                )
+                is_unfenced = vm and shares_volumes(vm) and not self._host.power.state(id).has_qemu
                 if is_unfenced or not keeps_failover(task.kind, vm):
-                    await self._release_for_task(id, task.subject)
-                elif vm is not None and not vm.replicate_seconds:
-                    # A node that takes it over must know that its volumes are changing.
-                    await self.fence.engine.publisher.reconcile([id])
-                    if self.fence.engine.publisher.is_spec_unpublished(id):
-                        await self._release_for_task(id, task.subject)
+                    await self.fence.withdraw(id, task.subject, task.id)
 
     def _runs_other_rollback(self, task: Task, id: VmId) -> bool:
         """Return whether a migration begins by undoing another task, which may change volumes."""
         pending = self._host.tasks.pending_rollback(id)
         is_other = pending is not None and pending.holding.failover != "competes"
         return is_other and task.holding.effect == "send"
-
-    async def _release_for_task(self, id: VmId, name: str) -> None:
-        """Wait out a stop, so that the task is interrupted like any other, or gets the next engine."""
-        assert self.fence.engine is not None
-        while self.fence.engine.is_stopping:
-            await trio.sleep(ENGINE_POLL_SECONDS)
-            with trio.move_on_after(QUORUM_WAIT_SECONDS):
-                await self.fence.wait_settled(id)
-        await self.fence.engine.release_vm(id, name)
 
     def fencing_limits(self) -> JsonObject:
         """Return the failures that fencing on this host misses, if any local VM relies on it."""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from novacron.tasks.kinds import holding_of
 
 if TYPE_CHECKING:
+    from novacron.tasks.record import Task
     from novacron.vm.spec import Vm
 
 
@@ -24,8 +25,8 @@ class Use(enum.Enum):
     EXPORT = "export"
     VIEW = "view"  # a backup that reads the active volumes, because overlays are not thin
     # Each task that holds the VM is one of these.
-    ROUND_TASK = "round's task"
-    BACKUP_TASK = "backup's task"
+    BRIEF_TASK = "brief task"  # creates or deletes the snapshot of a round or a backup, unasked
+    OVERLAY_TASK = "overlay task"
     LAUNCH = "launch"
     CHANGE = "change"
     # These run as a change, but need more of the readers.
@@ -48,32 +49,30 @@ class Verdict(enum.Enum):
 
 
 READERS: Final = (Use.REPLICA, Use.ROUND, Use.BACKUP, Use.EXPORT, Use.VIEW)
-BRIEF_TASKS: Final = (Use.ROUND_TASK, Use.BACKUP_TASK)
-"""They create and delete a reader's snapshot, all day and unasked, and change only overlays."""
-TASKS: Final = (*BRIEF_TASKS, Use.LAUNCH, Use.CHANGE)
+TASKS: Final = (Use.BRIEF_TASK, Use.OVERLAY_TASK, Use.LAUNCH, Use.CHANGE)
 HOLDERS: Final = (*READERS, *TASKS)
 
 _S, _W, _D, _R = Verdict.SHARES, Verdict.WAITS, Verdict.DISPLACES, Verdict.REFUSED
 # fmt: off
 _TABLE: Final = {
     #                 readers                                tasks
-    # newcomer        replica  round  backup  export  view   round's  backup's  launch  change
+    # newcomer        replica  round  backup  export  view   brief    overlay   launch  change
     Use.REPLICA:     (_W,      _S,    _S,     _S,     _W,    _W,      _W,       _W,     _W),
     Use.ROUND:       (_W,      _S,    _S,     _S,     _W,    _W,      _W,       _W,     _W),
     Use.BACKUP:      (_D,      _S,    _S,     _S,     _D,    _W,      _W,       _W,     _W),
     Use.EXPORT:      (_D,      _S,    _S,     _S,     _D,    _W,      _W,       _W,     _W),
     Use.VIEW:        (_D,      _D,    _S,     _S,     _W,    _W,      _W,       _W,     _W),
-    Use.ROUND_TASK:  (_D,      _S,    _S,     _S,     _D,    _W,      _W,       _W,     _W),
-    Use.BACKUP_TASK: (_D,      _S,    _S,     _S,     _D,    _W,      _W,       _W,     _W),
+    Use.BRIEF_TASK:  (_D,      _S,    _S,     _S,     _D,    _W,      _W,       _W,     _W),
+    Use.OVERLAY_TASK:(_D,      _S,    _S,     _S,     _D,    _W,      _W,       _W,     _W),
     Use.LAUNCH:      (_D,      _S,    _S,     _S,     _D,    _W,      _W,       _W,     _W),
     Use.CHANGE:      (_D,      _S,    _S,     _S,     _D,    _W,      _W,       _W,     _W),
     # A round holds up nothing: it can last for days, and the other site decides how long.
     Use.MERGE:       (_D,      _S,    _W,     _W,     _W,    _W,      _W,       _W,     _W),
     Use.MOVE:        (_D,      _D,    _R,     _R,     _R,    _W,      _W,       _W,     _W),
     Use.DRAIN:       (_D,      _D,    _D,     _R,     _D,    _W,      _W,       _W,     _W),
-    Use.EDIT:        (_S,      _S,    _S,     _S,     _S,    _W,      _W,       _R,     _R),
+    Use.EDIT:        (_S,      _S,    _S,     _S,     _S,    _W,      _R,       _R,     _R),
     Use.SHUTDOWN:    (_S,      _S,    _D,     _S,     _D,    _W,      _W,       _W,     _W),
-    Use.FAIL_OVER:   (_D,      _S,    _S,     _S,     _S,    _D,      _R,       _S,     _R),
+    Use.FAIL_OVER:   (_D,      _S,    _S,     _S,     _S,    _D,      _D,       _S,     _R),
 }
 # fmt: on
 
@@ -90,8 +89,8 @@ def use_of_task(kind: str) -> Use:
     if holding.failover == "stays":
         return Use.LAUNCH
     if holding.failover == "yields":
-        return Use.ROUND_TASK
-    return Use.BACKUP_TASK if holding.is_brief else Use.CHANGE
+        return Use.BRIEF_TASK if holding.is_brief else Use.OVERLAY_TASK
+    return Use.CHANGE
 
 
 def snapshot_name(reader: Use, id: str) -> str:
@@ -115,9 +114,14 @@ def keeps_failover(kind: str, vm: Vm | None) -> bool:
     result = verdict(Use.FAIL_OVER, use_of_task(kind))
     if result is not Verdict.DISPLACES or vm is None:
         return result is Verdict.SHARES
-    # A takeover from a replica uses none of the files that a round to another site changes. Shared
+    # A takeover from a replica uses none of the files that such a task changes. Shared
     # ones are merged by QEMU, which the watchdog stops; it would not stop a stopped VM's qemu-img.
     return bool(vm.replicate_seconds) or vm.wanted == "running"
+
+
+def creates(task: Task, id: str) -> bool:
+    """Return whether *task* creates the VM *id*, as opposed to holding it as a clone's original."""
+    return task.holding.effect == "create" and task.holds[0] == id
 
 
 def yields_to_failover(kind: str) -> bool:

@@ -15,7 +15,6 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.host.claim_rules import (
-    BRIEF_TASKS,
     Use,
     Verdict,
     reader_of,
@@ -94,10 +93,11 @@ class DiskClaims:
             await self._wait_for_replica(id)
             await self._wait_for_view(use, id)
             return
-        awaited = {holder for holder in BRIEF_TASKS if verdict(use, holder) is Verdict.WAITS}
+        if verdict(use, Use.BRIEF_TASK) is not Verdict.WAITS:
+            return
         with trio.move_on_after(TASK_WAIT_SECONDS):
             while (active := self._tasks.active(id)) and all(
-                use_of_task(task.kind) in awaited for task in active
+                use_of_task(task.kind) is Use.BRIEF_TASK for task in active
             ):
                 await self._tasks.wait_ended(active[0].id)
 
@@ -246,7 +246,7 @@ class DiskClaims:
                 with contextlib.suppress(VmConflictError):
                     await self._tasks.cancel(task.id)
         for task in self._tasks.active(id):
-            if use_of_task(task.kind) is Use.BACKUP_TASK:
+            if use_of_task(task.kind) is Use.BRIEF_TASK:
                 await self._tasks.wait_ended(task.id)
 
 

@@ -47,7 +47,8 @@ def check_same_stay(now: Vm | None, before: Vm) -> None:
         )
 
 
-def _shares_volumes(vm: Vm) -> bool:
+def shares_volumes(vm: Vm) -> bool:
+    """Return whether a node that takes *vm* over uses the same volumes."""
     return vm.on_node_loss == "restart" and not vm.replicate_seconds
 
 
@@ -59,7 +60,7 @@ def shared_directories(pools: Pools, vm: Vm) -> list[Pool]:
 
 def guard_of(pools: Pools, vm: Vm) -> Guard | None:
     """Return what the launcher must know to end the QEMU of *vm* safely, if it needs a guard."""
-    directories = shared_directories(pools, vm) if _shares_volumes(vm) else []
+    directories = shared_directories(pools, vm) if shares_volumes(vm) else []
     roots = [pool_driver(pools, pool).host_fence().root for pool in directories]
     return Guard(tuple(roots), vm.current_generation()) if roots else None
 
@@ -83,13 +84,21 @@ class Fence:
         return None  # No VM has a lease, or the fence would have loaded before READY.
 
     async def confirm_lease(self, id: VmId, name: str) -> None:
-        """Like :meth:`deadline`, but wait for the claim that follows each task on the VM."""
+        """Like :meth:`deadline`, but wait for a claim that is under way."""
         try:
             self.deadline(id, name)
         except VmUnavailableError:
             with trio.move_on_after(SETTLE_SECONDS):
                 await self.wait_settled(id)
             self.deadline(id, name)
+
+    def has_lease(self, vm: Vm) -> bool:
+        """Return whether :meth:`deadline` accepts *vm*."""
+        try:
+            self.deadline(vm.id, vm.name)
+        except VmUnavailableError:
+            return False
+        return True
 
     def is_settling(self, id: VmId) -> bool:
         """Return whether :meth:`deadline` refuses the VM although this node has its lease."""
@@ -133,23 +142,43 @@ class Fence:
             if saved is not None:
                 check_same_stay(inventory.vms.get(vm.id), saved)
 
+        if saved is not None and saved.leftovers:
+            # An interrupted task may have changed the volumes that the guest is about to write to.
+            await self.publish(saved)
         check_still_here()  # Before the preparations, which fence other nodes.
         return current
 
-    def is_open_to_takeover(self, vm: Vm) -> bool:
-        """Return whether another node would take the volumes of *vm* if this one were lost now."""
-        try:
-            return _shares_volumes(vm) and self.deadline(vm.id, vm.name) is not None
-        except VmUnavailableError:
-            return True
+    async def publish(self, vm: Vm) -> None:
+        """Wait until a takeover that uses the volumes of *vm* would find its current record.
+
+        Raises VmUnavailableError unless this node has the VM's lease, or the VM needs none.
+        """
+        if not shares_volumes(vm):
+            return
+        if (leases := self._hook.loaded) is not None:
+            await leases.publish(vm)
+        else:
+            self.deadline(vm.id, vm.name)
+
+    async def withdraw(self, vm: Vm, task: Task) -> None:
+        """Let no node take *vm* over until *task* has ended. Raises NovaCronError."""
+        if (leases := self._hook.loaded) is not None:
+            await leases.withdraw(vm.id, vm.name, task.id)
+        else:
+            self.deadline(vm.id, vm.name)
+
+    async def check_volumes_were_ours(self, vm: Vm) -> None:
+        """Like :meth:`confirm_lease`, but only if a takeover of *vm* uses the same volumes."""
+        if shares_volumes(vm):
+            await self.confirm_lease(vm.id, vm.name)
 
     async def check_volumes_ours(self, vm: Vm) -> float | None:
         """Like :meth:`deadline_for_start`, but only if a takeover of *vm* uses the same volumes."""
-        return await self.deadline_for_start(vm.id, vm.name) if _shares_volumes(vm) else None
+        return await self.deadline_for_start(vm.id, vm.name) if shares_volumes(vm) else None
 
     async def while_volumes_ours(self, vm: Vm, work: Callable[[], Awaitable[None]]) -> None:
         """Run *work*, but cancel it and raise VmUnavailableError when the VM's lease ends."""
-        if not _shares_volumes(vm):
+        if not shares_volumes(vm):
             await work()
             return
         failure: Exception | None = None
@@ -161,7 +190,7 @@ class Fence:
                 try:
                     until = self.deadline(vm.id, vm.name) or clock.boot() + CLAIM_SECONDS
                 except VmUnavailableError as exc:
-                    if clock.boot() >= until:
+                    if clock.boot() >= until and not self.is_settling(vm.id):
                         failure = exc
             nursery.cancel_scope.cancel()
 

@@ -58,7 +58,7 @@ class CreateClone(CostlyTask):
             pools="all",
             needs_whole_disks=True,
             displaces_view=True,
-            failover="suspended",
+            failover="yields",
             is_brief=False,
             despite_rollback=False,
         ),
@@ -127,11 +127,9 @@ class Clones:
 
     async def _run_clone_task(self, task: TaskContext, arguments: CreateClone) -> None:
         # First, because it completes an interrupted merge, which may change the record.
-        guest = (
-            None
-            if arguments.snapshot
-            else await self._overlays.reconciled_guest(arguments.original)
-        )
+        shared = self._overlays.shared
+        reconcile = partial(self._overlays.reconciled_guest, arguments.original)
+        guest = None if arguments.snapshot else await shared.as_owner(arguments.original, reconcile)
         source = self._inventory.get(arguments.original)
         snapshot = _find_snapshot_to_clone(source, arguments) if arguments.snapshot else None
         if snapshot is not None:
@@ -147,7 +145,9 @@ class Clones:
             await task.record_undo(UndoCreate(id=clone.id), self._inventory.to_record(clone))
             self._inventory.cache(clone)
         if guest is not None:
-            captured = await capture(task, self._pools, self._overlays, source, guest)
+            captured = await shared.as_owner(
+                source.id, partial(capture, task, self._pools, self._overlays, source, guest)
+            )
         else:
             copies = snapshot.state_files if snapshot else {}
             captured = Capture(source, await state_files.read_all(self._pools, source, copies))
@@ -155,8 +155,12 @@ class Clones:
         await state_files.write_all(self._pools, clone, captured.state)
         for disk, copy in zip(*map(registry.writable_disks, (source, clone)), strict=True):
             await self._copy_disk(task, disk, copy)
+        # The copy changes nothing of the original, so it needs the lease only at its end.
+        await shared.confirm_read(source)
         if guest is not None:
-            await self._overlays.consolidate(source.id, task=task)
+            await shared.as_owner(
+                source.id, partial(self._overlays.consolidate, source.id, task=task)
+            )
         if arguments.start:
             task.progress(f"starting {clone.name}")
             await self._power.start(await self._inventory.update(clone.id, wanted="running"))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncGenerator
+from functools import partial
 
 import trio
 
@@ -102,6 +103,7 @@ class VmExports:
                     client.sender.send,
                     images=self._inventory.images,
                     state=client.capture.state,
+                    confirm=partial(self._snapshots.confirm_read, client.capture.vm, name),
                     progress=lambda done, total: task.progress("sending", done, total, "bytes"),
                 )
         except trio.BrokenResourceError:

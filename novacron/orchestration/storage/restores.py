@@ -71,7 +71,7 @@ class CleanUpTask(MergeOverlays):
             pools="not given up",
             needs_whole_disks=False,
             displaces_view=True,
-            failover="suspended",
+            failover="yields",
             is_brief=False,
             despite_rollback=True,
         ),
@@ -106,7 +106,7 @@ class VmRestores:
         self._overlays = overlays
         self._trash = trash_store
         self._reuse = VolumeReuse(host, overlays)
-        host.tasks.register(CleanUpTask, self._run_clean_up_task)
+        host.tasks.register(CleanUpTask, overlays.shared.leased(self._run_clean_up_task))
         host.tasks.register_undo(UndoRestore, self._roll_back)
         host.tasks.register_undo(FinishReuse, self._roll_forward, safe_later=True)
 
@@ -436,6 +436,7 @@ class VmRestores:
         needed = {file for snapshot in vm.snapshots for file in snapshot.saved_files()}
         needed |= {file.file for file in registry.state_files(vm)}
         for file in set(files) - needed:
+            await self._overlays.shared.publish(vm)
             await driver_for(self._pools, vm.pool).delete(file)
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import partial
+from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Annotated
 
 import trio
@@ -18,11 +19,13 @@ from novacron.orchestration.host.costs import (
     cost_of_disks,
     disks_of,
 )
+from novacron.orchestration.host.fence import shares_volumes
 from novacron.orchestration.host.record_size import check_room_for_snapshot
 from novacron.orchestration.storage.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.overlays import Overlays
+from novacron.orchestration.vms.shared_volumes import with_leftovers, without_leftovers
 from novacron.orchestration.vms.trash.entries import with_snapshot_added, without_snapshot
 from novacron.orchestration.vms.trash.store import pools_of_vm
 from novacron.tasks.queue import Task, TaskContext
@@ -64,7 +67,7 @@ class SnapshotTask(CostlyTask):
             pools="all",
             needs_whole_disks=True,
             displaces_view=True,
-            failover="suspended",
+            failover="yields",
             is_brief=False,
             despite_rollback=False,
         ),
@@ -130,7 +133,7 @@ class DeleteSnapshotTask(TaskArguments):
             pools="not scrapped",
             needs_whole_disks=True,
             displaces_view=True,
-            failover="suspended",
+            failover="yields",
             is_brief=False,
             despite_rollback=True,
         ),
@@ -148,6 +151,15 @@ class RemoveFile(UndoStep):
     """Named after a snapshot's id, which is never reused."""
 
 
+class ForgetSnapshot(UndoStep):
+    """Takes a snapshot out of the record, which has had to be published before the task could end."""
+
+    KIND = "forget_snapshot"
+    id: VmId
+    generation: int
+    snapshot: str
+
+
 class Snapshots:
     def __init__(self, host: Host, overlays: Overlays, restores: VmRestores) -> None:
         self._inventory = host.inventory
@@ -157,11 +169,13 @@ class Snapshots:
         self._tasks = host.tasks
         self._projects = host.admission.projects
         self._overlays = overlays
+        self._shared = overlays.shared
         self._restores = restores
-        host.tasks.register(SnapshotTask, self._run_snapshot_task)
+        host.tasks.register(SnapshotTask, self._shared.leased(self._run_snapshot_task))
         host.tasks.register(RestoreTask, self._run_restore_task)
-        host.tasks.register(DeleteSnapshotTask, self._run_delete_task)
+        host.tasks.register(DeleteSnapshotTask, self._shared.leased(self._run_delete_task))
         host.tasks.register_undo(RemoveFile, self._remove_saved_file, safe_later=True)
+        host.tasks.register_undo(ForgetSnapshot, self._forget_snapshot)
 
     def find(self, vm: Vm, reference: str) -> Snapshot:
         """Look up a snapshot of *vm* by name or id. Raises VmNotFoundError, VmInvalidError."""
@@ -262,6 +276,7 @@ class Snapshots:
     ) -> None:
         for file in snapshot.saved_files():
             await context.record_undo(RemoveFile(pool=vm.pool, file=file))
+        await self._shared.list_leftovers(vm, _saved_files(vm, snapshot))
         context.progress("preparing disks")
         overlays = await self._overlays.prepare(context, vm)
 
@@ -306,17 +321,41 @@ class Snapshots:
             "paused_seconds": round(snapshot.paused_seconds, 3),
             **as_warning(notes),
         }
-        await self._inventory.modify(
-            vm.id,
-            lambda now: with_snapshot_added(now, snapshot).model_copy(
-                update={"current": snapshot.id}
-            ),
-            partial(context.commit, result=result),
-        )
+        await self._record(context, vm, snapshot, result)
+
+    async def _record(
+        self, context: TaskContext, vm: Vm, snapshot: Snapshot, result: Mapping[str, object]
+    ) -> None:
+        """Add *snapshot* to the VM's record, and commit the task once no fail-over would lose it."""
+
+        def add(now: Vm) -> Vm:
+            now = without_leftovers(now, _saved_files(vm, snapshot))
+            return with_snapshot_added(now, snapshot).model_copy(update={"current": snapshot.id})
+
+        if not shares_volumes(vm):
+            await self._inventory.modify(vm.id, add, partial(context.commit, result=result))
+            return
+        undo = ForgetSnapshot(id=vm.id, generation=vm.generation, snapshot=snapshot.id)
+        await self._inventory.modify(vm.id, add, partial(context.record_undo, undo))
+        await self._shared.publish(vm)
+        await context.commit(result=result)
+
+    async def _forget_snapshot(self, step: ForgetSnapshot) -> None:
+        vm = self._inventory.vms.get(step.id)
+        if vm is not None and vm.generation == step.generation:
+            await self._inventory.modify(vm.id, partial(_discarding, step.snapshot))
 
     async def _remove_saved_file(self, step: RemoveFile) -> None:
-        """Delete a snapshot's saved memory or state file from its pool."""
-        await driver_for(self._pools, step.pool).delete(step.file)
+        """Delete a failed snapshot's saved memory or state file, unless its VM has left this node."""
+        if vm := self._inventory.vms.get(VmId(PurePosixPath(step.file).parent.name)):
+            await self._shared.as_owner(
+                vm.id, partial(self._delete_files, vm, step.pool, [step.file])
+            )
+
+    async def _delete_files(self, vm: Vm, pool: str, files: Iterable[str]) -> None:
+        await self._shared.publish(vm)
+        for file in set(files) - volumes.other_files(self._inventory.get(vm.id), pool):
+            await driver_for(self._pools, pool).delete(file)
 
     async def restore(
         self, request: RestoreSnapshot, caller: str, *, discard: bool = False
@@ -375,10 +414,10 @@ class Snapshots:
         # A merge may have renamed its volumes since the task was submitted.
         current = [_volumes_of(vm, one) for one in vm.snapshots if one.id == snapshot_id]
         discarded = list(current[0] if current else discarded)
-        await self._inventory.modify(vm.id, lambda now: without_snapshot(now, snapshot_id))
+        await self._inventory.modify(vm.id, partial(_discarding, snapshot_id))
+        await self._shared.publish(vm)  # Or a fail-over would bring the snapshot back.
         try:
-            for file in files:
-                await self._remove_saved_file(RemoveFile(pool=vm.pool, file=file))
+            await self._delete_files(vm, vm.pool, files)
             if postponed := await self._overlays.consolidate(vm.id, discarded, context):
                 result["warning"] = f"the snapshot's space will be freed later: {postponed}"
         except VmError as exc:
@@ -393,6 +432,19 @@ class Snapshots:
                     await context.commit(result=result | {"warning": late})
             raise
         await context.commit(result=result)
+
+
+def _saved_files(vm: Vm, snapshot: Snapshot) -> list[tuple[str, str]]:
+    return [(vm.pool, file) for file in snapshot.saved_files()]
+
+
+def _discarding(snapshot_id: str, vm: Vm) -> Vm:
+    """Return *vm* without a snapshot, whose files become leftovers."""
+    remaining = without_snapshot(vm, snapshot_id)
+    files = [x for one in vm.snapshots if one.id == snapshot_id for x in _saved_files(vm, one)]
+    return with_leftovers(
+        remaining, [*files, *volumes.volumes_of(vm) - volumes.volumes_of(remaining)]
+    )
 
 
 def _volumes_of(vm: Vm, snapshot: Snapshot) -> tuple[tuple[str, str], ...]:

@@ -10,17 +10,16 @@ import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
-from functools import partial
-from typing import TypeVar
 
 import trio
 
 from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.host import Host
-from novacron.orchestration.host.claim_rules import Use, reader_of, yields_to_failover
+from novacron.orchestration.host.claim_rules import Use, reader_of
 from novacron.orchestration.storage.capture import Capture, capture
 from novacron.orchestration.vms.overlays import Overlays
+from novacron.orchestration.vms.shared_volumes import with_leftovers
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep, check_done
 from novacron.tasks.traits import Holding, Resource, Traits
@@ -33,7 +32,6 @@ from novacron.vm.spec import Snapshot, Vm
 SWEEP_INTERVAL_SECONDS = 60.0
 
 Preparation = Callable[[Vm, Guest | None], Awaitable[None]]
-Arguments = TypeVar("Arguments", "CreateExportSnapshot", "DeleteExportSnapshot")
 
 
 class CreateExportSnapshot(TaskArguments):
@@ -50,7 +48,7 @@ class CreateExportSnapshot(TaskArguments):
             pools="all",
             needs_whole_disks="export {}",
             displaces_view=True,
-            failover="suspended",
+            failover="yields",
             is_brief=False,
             despite_rollback=False,
         ),
@@ -74,7 +72,7 @@ class DeleteExportSnapshot(TaskArguments):
             pools="not given up",
             needs_whole_disks=True,
             displaces_view=True,
-            failover="suspended",
+            failover="yields",
             is_brief=False,
             despite_rollback=True,
         ),
@@ -97,7 +95,7 @@ class CreateBackupSnapshot(CreateExportSnapshot):
             pools="all",
             needs_whole_disks="back up {}",
             displaces_view=True,
-            failover="suspended",
+            failover="yields",
             is_brief=True,
             despite_rollback=False,
         ),
@@ -118,7 +116,7 @@ class DeleteBackupSnapshot(DeleteExportSnapshot):
             pools="not given up",
             needs_whole_disks=True,
             displaces_view=True,
-            failover="suspended",
+            failover="yields",
             is_brief=True,
             despite_rollback=True,
         ),
@@ -201,6 +199,7 @@ class TemporarySnapshots:
         self._tasks = host.tasks
         self._claims = host.power.claims
         self.overlays = self._overlays = overlays
+        self._shared = overlays.shared
         self._steps: dict[str, _Step] = {}
         self._requests: dict[str, _Request] = {}
         self._readers: Counter[str] = Counter()
@@ -209,25 +208,11 @@ class TemporarySnapshots:
             "delete leftover temporary snapshots", self._sweep, resync=SWEEP_INTERVAL_SECONDS
         )
         for create, delete in _TASK_KINDS.values():
-            host.tasks.register(create, self._leased(self._create_snapshot))
-            host.tasks.register(delete, self._leased(self._delete_snapshot))
+            host.tasks.register(create, self._shared.leased(self._create_snapshot))
+            host.tasks.register(delete, self._shared.leased(self._delete_snapshot))
         host.tasks.register_undo(
             ReleaseSnapshot, lambda step: self._release(step.id, step.name), safe_later=True
         )
-
-    def _leased(
-        self, handler: Callable[[TaskContext, Arguments], Awaitable[None]]
-    ) -> Callable[[TaskContext, Arguments], Awaitable[None]]:
-        """A round's tasks leave the VM open to fail-over, so they must end with its lease."""
-
-        async def run(task: TaskContext, arguments: Arguments) -> None:
-            work, vm = partial(handler, task, arguments), self._inventory.vms.get(arguments.id)
-            if vm is None or not yields_to_failover(task.task.kind):
-                await work()
-            else:
-                await self._overlays.fence.while_volumes_ours(vm, work)
-
-        return run
 
     @contextlib.asynccontextmanager
     async def reading(self, vm: Vm, name: str) -> AsyncIterator[None]:
@@ -273,6 +258,12 @@ class TemporarySnapshots:
             with trio.CancelScope(shield=True):
                 async with step.running:
                     pass
+
+    async def confirm_read(self, vm: Vm, name: str) -> None:
+        """Raise VmError unless the snapshot *name* of *vm* has been intact until now."""
+        await self._shared.confirm_read(vm)
+        if all(one.name != name for one in self._inventory.get(vm.id).snapshots):
+            raise interrupted_error(vm.name, name)
 
     async def wait_deleted(self, vm: Vm, name: str) -> None:
         """Wait for the deletion that the last reader has queued."""
@@ -350,10 +341,12 @@ class TemporarySnapshots:
                 if snapshot.name == name
                 for disk in writable_disks(snapshot.hardware or vm)
             ]
-            await self._inventory.modify(vm.id, lambda now: _without_snapshot(now, name))
+            await self._inventory.modify(
+                vm.id, lambda now: with_leftovers(_without_snapshot(now, name), discarded)
+            )
             await self._claims.revoke(name)
             # Each round adds an overlay, so their merges cannot wait for the end of a long backup.
-            use = Use.ROUND_TASK if reader_of(name) is Use.ROUND else Use.MERGE
+            use = Use.BRIEF_TASK if reader_of(name) is Use.ROUND else Use.MERGE
             await self._overlays.consolidate(vm.id, discarded, task, use=use)
 
 

@@ -13,9 +13,10 @@ import trio
 from novacron.orchestration.frame.controller import Controller, report_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, Verdict, snapshots_met
-from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.fence import Fence, shares_volumes
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import check_not_handed_over
+from novacron.orchestration.vms.shared_volumes import SharedVolumes, own_leftovers, with_leftovers
 from novacron.pacing import stalls
 from novacron.pacing.retry import backoff_delay
 from novacron.record import Record
@@ -33,7 +34,7 @@ from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pool import PoolUnavailableError
-from novacron.vm.storage.volumes import Volume, new_name, owned_pools, volumes_of
+from novacron.vm.storage.volumes import Volume, new_name, other_files, owned_pools, volumes_of
 
 log = logging.getLogger("novacron.vms")
 
@@ -61,7 +62,7 @@ class MergeOverlays(TaskArguments):
             pools="not given up",
             needs_whole_disks=False,
             displaces_view=True,
-            failover="suspended",
+            failover="yields",
             is_brief=False,
             despite_rollback=True,
         ),
@@ -90,6 +91,7 @@ class Overlays:
 
     def __init__(self, host: Host, fence: Fence) -> None:
         self.fence = fence
+        self.shared = SharedVolumes(host, fence)
         self._inventory = host.inventory
         self._pools = host.pools
         self._hypervisor = host.hypervisor
@@ -102,18 +104,25 @@ class Overlays:
             keys=self._suspect_every_vm,
             after=partial(trio.sleep, FIRST_RETRY_SECONDS),
         )
-        host.tasks.register(MergeOverlays, self._run_merge_task)
-        host.tasks.register_undo(DiscardOverlays, self._discard)
+        host.tasks.register(MergeOverlays, self.shared.leased(self._run_merge_task))
+        host.tasks.register_undo(
+            DiscardOverlays,
+            lambda step: self.shared.as_owner(step.id, partial(self._discard, step)),
+        )
+        host.inventory.observers.append(self._suspect_interrupted_task)
 
     async def reconciled_guest(self, id: VmId) -> Guest | None:
         """Return the VM's guest after cleaning up any interrupted task, or None if not running."""
         guest = self._power.state(id).guest
         if guest is None:
+            await self.shared.withdraw(id)
             return None
         try:
             await guest.wait_connected(START_TIMEOUT_SECONDS)
             # Before the guest resumes: it must not write to a volume that the record does not name.
-            disks = writable_disks(self._inventory.get(id))
+            if (vm := self._inventory.get(id)).leftovers:
+                await self.shared.publish(vm)
+            disks = writable_disks(vm)
             for pool in {disk.pool for disk in disks}:
                 written = [disk.file for disk in disks if disk.pool == pool]
                 owner = await self._owner(id, pool, guest)
@@ -122,15 +131,14 @@ class Overlays:
         except VmUnresponsiveError:
             if not await _wait_for_qemu_exit(guest):
                 raise
+            await self.shared.withdraw(id)
             return None
         return guest
 
     async def _owner(self, id: VmId, pool: str, guest: Guest | None) -> _VolumeOwner:
         vm = self._inventory.get(id)
         kept = await self._volumes_of_twins(vm, pool) | await self._volumes_being_read(vm, pool)
-        owner = _VolumeOwner(self._inventory, id, pool, guest, kept)
-        owner.is_open_to_takeover = self.fence.is_open_to_takeover(vm)
-        return owner
+        return _VolumeOwner(self._inventory, self.shared, vm, pool, guest, kept)
 
     async def _volumes_being_read(self, vm: Vm, pool: str) -> set[str]:
         """Return the whole backing chains of the temporary snapshots of *vm* in *pool*."""
@@ -179,7 +187,7 @@ class Overlays:
                 await driver_for(self._pools, disk.pool).create_overlay(overlay.file, disk.file)
 
     async def prepare(self, task: TaskContext, vm: Vm) -> list[OverlaySwitch]:
-        """Create an empty overlay for each disk and save it in the VM's record.
+        """Create an empty overlay for each disk and publish it in the VM's record.
 
         Pass the result to :func:`overlays.switch_overlays` for a running guest. The record comes
         first: an empty overlay reads as its backing volume, so a missed switch loses no write.
@@ -188,9 +196,13 @@ class Overlays:
         pairs = [pair for pair in zip(vm.disks, overlays, strict=True) if pair[0].kind == "disk"]
         created = tuple((overlay.pool, overlay.file) for _, overlay in pairs)
         await task.record_undo(DiscardOverlays(id=vm.id, gone=created))
+        await self.shared.list_leftovers(vm, created)
+        await self.shared.publish(vm)
         await self.create(vm.disks, overlays)
         names = {Volume(disk.pool, disk.file): overlay.file for disk, overlay in pairs}
         await self._inventory.modify(vm.id, lambda now: _with_disk_files_replaced(now, names))
+        await self.shared.publish(vm)
+        await self.shared.forget_leftovers(vm.id, created)
         switches = [
             OverlaySwitch(driver_for(self._pools, disk.pool), disk.file, overlay.file)
             for disk, overlay in pairs
@@ -200,6 +212,7 @@ class Overlays:
                 await driver.prepare(current, guest)
                 await self._hypervisor.grant_volume_access(driver.pool.name, overlay)
         else:
+            await self.shared.withdraw(vm.id)
             for driver, current, overlay in switches:
                 await driver.copy_bitmaps(current, overlay)
         return switches
@@ -275,8 +288,9 @@ class Overlays:
         while (vm := self._inventory.vms.get(id)) is not None:
             # If another node may be running the VM, this record may be out of date.
             check_not_handed_over(vm)
-            await self.fence.check_volumes_ours(vm)
+            await self.shared.publish(vm)
             guest = await self.reconciled_guest(id)
+            discarded = {*discarded, *await self._delete_leftover_files(id)}
             # An export reads its snapshot without holding the VM; deleting that snapshot merges.
             delete_only = delete_only or bool(snapshots_met(use, vm, Verdict.WAITS))
             refusals: list[VmError] = []
@@ -303,7 +317,24 @@ class Overlays:
                 raise
             if refusals:
                 raise refusals[0]
+            await self.shared.forget_leftovers(id, self._inventory.vms.get(id, vm).leftovers)
             return
+
+    async def _delete_leftover_files(self, id: VmId) -> set[Volume]:
+        """Delete the unused leftovers that are no overlays, and return the overlays."""
+        vm, pools = self._inventory.get(id), {pool.name for pool in self._pools.all()}
+        leftovers = {one for one in own_leftovers(vm) if one.pool in pools}
+        volumes = {one for one in leftovers if one.name.endswith(".qcow2")}
+        for pool, name in sorted(leftovers - volumes):
+            if name not in other_files(vm, pool):
+                await driver_for(self._pools, pool).delete(name)
+        return volumes
+
+    def _suspect_interrupted_task(self, before: Vm | None, vm: Vm | None) -> None:
+        """Check a VM that has failed over to this node, or whose task may end before its clean-up."""
+        if vm is not None and (vm.leftovers or (before is None and vm.taken is not None)):
+            self._retries.setdefault(vm.id, _Retry(0.0, 0, frozenset()))
+            self.controller.enqueue(vm.id)
 
     def _suspect_every_vm(self) -> list[str]:
         """Return the ids of all VMs to check: an earlier run of the node may have left merges."""
@@ -325,20 +356,31 @@ class Overlays:
         if vm is None:
             self._retries.pop(id, None)
             return
-        if self._power.claims.must_wait(Use.MERGE, vm):
+        if self._power.claims.must_wait(Use.MERGE, vm) or self._awaits_fence(vm):
             return
         if self._pools.absence_error({one.pool for one in volumes_of(vm)} - self._pools.given_up):
             return
         # In case the task is refused before it runs.
         self._retries[id] = retry._replace(due=trio.current_time() + MAX_RETRY_SECONDS)
         try:
-            if retry.discarded or await self._has_unmerged_overlays(vm):
+            if retry.discarded or vm.leftovers or await self._has_unmerged_overlays(vm):
                 await self.merge_later(vm, ())
             else:
                 self._retries.pop(id, None)
         except (VmError, OSError) as exc:
             log.warning("cannot check for unmerged overlays: %s", exc, extra={"vm": vm.name})
             report_error(exc, f"check {vm.name} for unmerged overlays")
+
+    def _awaits_fence(self, vm: Vm) -> bool:
+        """Return whether a merge would be refused for lack of a lease, or delay a fail-over's start."""
+        if not shares_volumes(vm):
+            return False
+        is_starting = vm.wanted == "running" and not self._power.state(vm.id).has_qemu
+        return (
+            vm.has_late_writes
+            or (is_starting and vm.taken is not None)
+            or not self.fence.has_lease(vm)
+        )
 
     async def _has_unmerged_overlays(self, vm: Vm) -> bool:
         volumes = volumes_of(vm)
@@ -353,27 +395,40 @@ class Overlays:
 class _VolumeOwner:
     """The interface through which a pool's storage driver accesses a VM."""
 
-    is_open_to_takeover = False
-
     def __init__(
-        self, inventory: Inventory, id: VmId, pool: str, guest: Guest | None, kept: set[str]
+        self,
+        inventory: Inventory,
+        shared: SharedVolumes,
+        vm: Vm,
+        pool: str,
+        guest: Guest | None,
+        kept: set[str],
     ) -> None:
         self._kept = kept
         self._inventory = inventory
-        self._id = id
+        self._shared = shared
+        self._vm = vm
         self._pool = pool
         self.guest = guest
 
     def needed(self) -> set[str]:
         """Return the names of the volumes in this pool that the VM's record refers to."""
-        volumes = volumes_of(self._inventory.get(self._id))
+        volumes = volumes_of(self._inventory.get(self._vm.id))
         return {one.name for one in volumes if one.pool == self._pool} | self._kept
 
     async def rename(self, old: str, new: str) -> None:
-        """Rename a volume in the VM's record."""
+        """Rename a volume in the VM's record, and publish that."""
+        volume = Volume(self._pool, old)
         await self._inventory.modify(
-            self._id, lambda vm: _with_volume_renamed(vm, Volume(self._pool, old), new)
+            self._vm.id, lambda vm: with_leftovers(_with_volume_renamed(vm, volume, new), [volume])
         )
+        await self.confirm()
+
+    async def confirm(self) -> None:
+        await self._shared.publish(self._vm)
+
+    async def withdraw(self) -> None:
+        await self._shared.withdraw(self._vm.id)
 
     def paused(self) -> contextlib.AbstractAsyncContextManager[None]:
         assert self.guest is not None

@@ -37,11 +37,13 @@ async def export(
     *,
     images: Mapping[str, Image],
     state: Mapping[str, bytes],
+    confirm: Callable[[], Awaitable[None]],
     progress: Progress | None = None,
 ) -> str:
     """Stream the archive of *vm* and return its SHA-256. Nothing may write to its volumes.
 
     *images* (by id) includes its kernel and initrd; *state* has its state files' content by name.
+    *confirm* raises VmError if the volumes may have changed; the archive then has no checksums.
 
     Raises:
       VmCapacityError: there is too little space to compress a disk.
@@ -58,6 +60,7 @@ async def export(
         await stream.add_file(member, path)
     for member, content in state.items():
         await stream.add_bytes(member, content)
+    await confirm()
     return await stream.finish_archive()
 
 

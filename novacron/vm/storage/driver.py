@@ -62,14 +62,17 @@ class VolumeOwner(Protocol):
     def guest(self) -> RunningVm | None:
         """The VM's QEMU; None while it is stopped."""
 
-    is_open_to_takeover: bool
-    """Whether another node may take the volumes over meanwhile. Only QEMU is fenced then."""
+    async def confirm(self) -> None:
+        """Raise VmError unless this node has had the VM so far, and a takeover would use its record."""
+
+    async def withdraw(self) -> None:
+        """Keep other nodes from taking the VM over, before a change that its QEMU does not make."""
 
     def needed(self) -> Collection[str]:
         """Return the volumes in this pool that the VM's disks and snapshots refer to."""
 
     async def rename(self, old: str, new: str) -> None:
-        """Record durably that the content of *old* is in *new* from now on."""
+        """Record durably that the content of *old* is in *new* from now on, and confirm that."""
 
     def paused(self) -> contextlib.AbstractAsyncContextManager[None]:
         """Pause the guest during the block. It stays paused if the block fails."""

@@ -46,6 +46,13 @@ class Writers:
         """
         return contextlib.nullcontext()
 
+    def as_owner(self, vm: Vm) -> contextlib.AbstractAsyncContextManager[None]:
+        """Enclose the node's own changes to the volumes, which must fail after a takeover.
+
+        Storage that locks out whole hosts has nothing to add.
+        """
+        return contextlib.nullcontext()
+
     async def note_foreign_clients(self) -> None:
         """Called before QEMU opens a volume."""
 

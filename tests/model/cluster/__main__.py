@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import json
 import math
 import os
 import secrets
@@ -11,6 +12,7 @@ import statistics
 import subprocess
 import sys
 import traceback
+from collections import Counter
 from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count, cycle, islice, product
@@ -22,11 +24,13 @@ from tests.model.cluster.link_steps import WEIGHTS, LossSteps, TwoNetworkSteps
 from tests.model.cluster.machine import FaultMachine
 from tests.model.cluster.plants import PLANTS
 from tests.model.cluster.steps import HOSTS, Steps
+from tests.model.cluster.whole_steps import TASK_STEPS
 from tests.model.cluster.wiring import TwoNetworkSite, WiredSite
 from tests.model.examples import run_example
 from tests.trials.site import Site, open_site
 
 SEEDS_PER_JOB = 1000
+DURING = "faults during a task, each with a fail-over:"
 SIZES = ("large", "small")
 BY_NETWORKS = {2: (TwoNetworkSite, TwoNetworkSteps), 1: (WiredSite, LossSteps)}
 
@@ -70,6 +74,7 @@ def run(
                 break
         writes = sum(number for number, _ in site.counters.latest().values())
     print(f"{steps.done} faults and {writes} confirmed writes:", dict(steps.tally))
+    print(DURING, json.dumps({task: steps.during[task] for task in TASK_STEPS}))
     if seconds := steps.failover_seconds:
         median = statistics.median(seconds)
         print(f"fail-over: median {median:.1f} s, longest {max(seconds):.1f} s, n={len(seconds)}")
@@ -102,9 +107,12 @@ def run_jobs(args: argparse.Namespace) -> int:
             processes.append(process)
             for line in process.stdout:
                 print(f"[{seed} {size} {networks}] {line}", end="", flush=True)
+                if line.startswith(DURING):
+                    counts.append(Counter(json.loads(line.removeprefix(DURING))))
         return process.returncode
 
     processes: list[subprocess.Popen[str]] = []
+    counts: list[Counter[str]] = []
     with ThreadPoolExecutor(args.jobs) as pool:
         try:
             failed = sum(map(bool, pool.map(run_job, range(len(shares)))))
@@ -117,6 +125,7 @@ def run_jobs(args: argparse.Namespace) -> int:
         f"{args.faults} faults passed, {large} of them on the path of a large cluster, "
         f"and {two} with two networks"
     )
+    print(DURING, json.dumps({task: sum(one[task] for one in counts) for task in TASK_STEPS}))
     print(f"FAILED in {failed} of {len(shares)} clusters" if failed else passed)
     return int(failed > 0)
 

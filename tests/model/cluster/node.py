@@ -13,6 +13,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+from tests.model.cluster import stalls
 from tests.model.cluster.plants import PLANTS
 from tests.model.plants import _replace
 
@@ -80,6 +81,7 @@ if __name__ == "__main__":
     if module == "novacron.boot" and (night := Path(directory, "night")).exists():
         _shorten_days(night)
         _shorten_recoveries()
+        stalls.install(stalls.stall_file(Path(directory), name))
         _evaluate_alerts_when_asked()
     if plant:
         PLANTS[plant]()

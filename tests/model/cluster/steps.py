@@ -51,6 +51,8 @@ class Steps:
         self._is_large = False
         self._is_unwatched = False
         self.tally: Counter[str] = Counter()
+        self.during: Counter[str] = Counter()
+        """By task, the faults that struck while it held a VM, and after which that VM failed over."""
         self.failover_seconds: list[float] = []
         """From the victim's last heartbeat to the guest's first write on another host."""
         self._weights = {step: n for step, n in self.weights.items() if step in only or not only}

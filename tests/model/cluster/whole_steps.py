@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Collection
 from random import Random
 
-from tests.model.cluster import steps
+from tests.model.cluster import stalls, steps
 from tests.model.cluster.protection import (
     BACKED_UP,
     NETWORK,
@@ -22,9 +23,11 @@ from tests.trials import faults
 from tests.trials.site import Host
 from tests.vm.backups.repositories import PASSWORD, quick_repository
 
-WEIGHTS = steps.WEIGHTS | {"quick_restarts": 4}
-LASTING = ("lose_host", "blackout", "reinstall", "cut_both_links")
-"""These wait for a fail-over, which a backup's snapshot would put off until the host returns."""
+WEIGHTS = steps.WEIGHTS | {"quick_restarts": 4, "lose_host_in_task": 10}
+TASK_STEPS = {"clone": 14, "snapshot": 6, "backup": 12}
+"""How many steps of stalls.py each usually has in the shared pool."""
+STEPS_WITH_REPLICA = 4
+CLONE = "copy"
 
 
 class WholeSteps(Steps):
@@ -35,7 +38,7 @@ class WholeSteps(Steps):
     def __init__(self, site: WholeSite, only: Collection[str] = ()) -> None:
         super().__init__(site, only)
         self._protection = Protection(site)
-        self._are_backups_due = False
+        self._tasks: list[str] = []
 
     def _create_vms(self) -> None:
         site, first = self.site, self.site.hosts[0]
@@ -65,8 +68,7 @@ class WholeSteps(Steps):
         return options + (["--on-host-shutdown", "migrate"] if name == "web" else [])
 
     def _take(self, step: str, random: Random) -> None:
-        self._are_backups_due = step not in LASTING and random.random() < 0.3
-        if self._are_backups_due:
+        if step != "lose_host_in_task" and random.random() < 0.3:
             print("    the backups become due", flush=True)
             self.site.let_night_fall()
             self._is_unwatched = False  # The backups could end during that pause.
@@ -74,6 +76,56 @@ class WholeSteps(Steps):
         super()._take(step, random)
 
     # --- Steps -------------------------------------------------------------------------------------
+
+    def lose_host_in_task(self, random: Random) -> None:
+        """The VM must fail over. A host that has only hung then goes on with the task."""
+        site = self.site
+        self._tasks = self._tasks or random.sample([*TASK_STEPS], len(TASK_STEPS))
+        task, name = self._tasks.pop(), random.choice(self.protected)
+        owner, fault = site.places()[name], random.choice(faults.FAULTS)
+        step = random.randrange(STEPS_WITH_REPLICA if name == REPLICATED else TASK_STEPS[task])
+        memory = random.choice(((), ("--no-memory",)))
+        command = {
+            "clone": ("vm", "clone", name, CLONE, "--isolated"),
+            "snapshot": ("vm", "snapshot", name, f"step-{self.done}", *memory),
+            "backup": ("backup", "create", name),
+        }[task]
+        self._announce(fault.__name__, [owner], f"at step {step} of {' '.join(command)}")
+        file = stalls.stall_file(site.root, owner.name)
+        stalls.ask_for_stall(file, site.vms[name], step)
+        owner.run(*command, "--no-wait")
+
+        def has_stalled_or_ended() -> bool:
+            return bool(stalls.stalled_task(file)) or not owner.ask("tasks?state=active")["tasks"]
+
+        site.until(has_stalled_or_ended, f"step {step} of the {task}", every=0.1)
+        # A merge in the other direction has fewer steps.
+        is_during = task in stalls.stalled_task(file)
+        assert not owner.ask(f"vms/{name}").get("exposed"), "the task has suspended fail-over"
+        with fault(site, [owner]):
+            site.until_counting(site.without([owner]), self.protected)
+            file.unlink()
+        self.during[task] += is_during
+        self._tidy_up_after_task(name, has_woken=fault is faults.pause)
+
+    def _tidy_up_after_task(self, name: str, *, has_woken: bool) -> None:
+        """Only a clone that has succeeded may remain. The new owner must merge and delete the rest."""
+        site = self.site
+        self._protection.wait_until_idle()
+        for host in (one for one in site.hosts if CLONE in one.vms()):
+            clones = [one for one in host.ask("tasks")["tasks"] if one["kind"] == "vm.clone"]
+            if clones[0]["state"] == "done":
+                host.run("vm", "delete", CLONE)
+        site.until_whole()
+
+        def is_tidy() -> bool:
+            done = site.places()[name].attempt("pool", "check", "--json")
+            kinds = {one["kind"] for one in json.loads(done.out)["findings"] if one["vm"] == name}
+            if has_woken and kinds == {"orphan"}:  # It has created an overlay before it noticed.
+                site.places()[name].attempt("pool", "check", "--repair")
+            return not kinds
+
+        site.until(is_tidy, f"a pool without leftovers of {name}", every=2.0)
 
     def quick_restarts(self, random: Random) -> None:
         """As systemd restarts a node, or an operator who edits its configuration. No guest may notice."""
@@ -107,32 +159,6 @@ class WholeSteps(Steps):
         """Whoever restores a host's disk before its VMs have failed over asks for their old data."""
         has_disks = self.site.places()[REPLICATED] in victims
         return faults.wiped_state if fault is faults.restored and has_disks else fault
-
-    def _recover_if_forgotten(self, fault: Fault, victims: list[Host]) -> None:
-        """So does a fail-over VM whose host was lost while a backup's task had suspended that."""
-        super()._recover_if_forgotten(fault, victims)
-        if fault is not faults.restored or not self._are_backups_due:
-            return
-        [host] = victims
-        for name in sorted({*BACKED_UP} & {*self._protected_on(host)}):
-            if self._waits_for_recovery(name, host):
-                print(f"    {name} was in a backup's task, and needs vm recover", flush=True)
-                self.tally["vm recover after a backup's task"] += 1
-                host.run("vm", "recover", name, "--on", host.name)
-
-    def _waits_for_recovery(self, name: str, host: Host) -> bool:
-        """Wait until a node has the VM, or ``vm list`` on its restored *host* says what to do."""
-
-        def is_hosted() -> bool:
-            return any(name in one.vms() for one in self.site.hosts)
-
-        def is_listed_as_suspended() -> bool:
-            listed = host.ask("cluster/vms")["elsewhere"]
-            why = " ".join(vm.get("why") or "" for vm in listed if vm["name"] == name)
-            return "has no record" in why and "suspended, e.g. for a task" in why
-
-        self.site.until(lambda: is_hosted() or is_listed_as_suspended(), f"news of {name}", 1.0)
-        return not is_hosted()
 
     def _check_recovered(self) -> None:
         super()._check_recovered()

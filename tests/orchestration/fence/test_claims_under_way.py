@@ -1,4 +1,4 @@
-"""After each backup a node claims the VM again. Work that meets this claim waits for its result."""
+"""After a task that suspends fail-over, a node claims the VM again. Work that meets this claim waits for its result."""
 
 from types import SimpleNamespace
 

@@ -48,12 +48,15 @@ class Gates:
         self._tasks, self._events = tasks, {}
 
     async def enqueue(self, kind, id):
+        # The table is about a clone's original, which the task holds after the new VM.
+        holds = [f"clone of {id}", id] if kind == "vm.clone" else [id]
+
         class Arguments(TaskArguments):
             KIND = kind
             TRAITS = traits_of(kind)
 
         self._tasks.register(Arguments, self._run)
-        return await self._tasks.enqueue(Arguments(), "db", holds=[id])
+        return await self._tasks.enqueue(Arguments(), "db", holds=holds)
 
     def _events_of(self, task):
         return self._events.setdefault(task.id, (trio.Event(), trio.Event()))

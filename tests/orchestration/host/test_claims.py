@@ -49,9 +49,9 @@ def test_a_task_runs_beside_neither_a_replica_round_nor_another_task(task):
 @pytest.mark.parametrize(
     ("reader", "name", "task"),
     [
-        (Use.ROUND, "site-01234567", Use.ROUND_TASK),
-        (Use.BACKUP, "backup-01234567", Use.BACKUP_TASK),
-        (Use.EXPORT, "export-01234567", Use.CHANGE),
+        (Use.ROUND, "site-01234567", Use.BRIEF_TASK),
+        (Use.BACKUP, "backup-01234567", Use.BRIEF_TASK),
+        (Use.EXPORT, "export-01234567", Use.OVERLAY_TASK),
     ],
 )
 def test_stored_snapshots_and_tasks_keep_their_claims(reader, name, task):
@@ -66,11 +66,16 @@ def test_stored_snapshots_and_tasks_keep_their_claims(reader, name, task):
         ("site.cleanup", "running", 0, True),
         ("site.cleanup", "stopped", 60, True),
         ("site.cleanup", "stopped", 0, False),
-        ("backup.cleanup", "running", 60, False),
+        ("backup.cleanup", "running", 60, True),
+        ("vm.clone", "running", 0, True),
+        ("vm.snapshot", "stopped", 0, False),
+        ("vm.restore", "running", 60, False),
         ("a.new.kind", "running", 60, False),
     ],
 )
-def test_only_launches_and_rounds_keep_failover(kind, wanted, replicate_seconds, expected):
+def test_only_launches_and_changes_of_overlays_keep_failover(
+    kind, wanted, replicate_seconds, expected
+):
     vm = SimpleNamespace(wanted=wanted, replicate_seconds=replicate_seconds)
     assert keeps_failover(kind, vm) is expected
 

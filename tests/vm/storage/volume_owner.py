@@ -53,7 +53,7 @@ class Owner:
 
     def __init__(self, driver, blocks=64):
         self.driver = driver
-        self.guest, self.is_open_to_takeover = None, False
+        self.guest = None
         self.disk = new_name(VM, "root")
         self.expected = {self.disk: bytes(blocks * BLOCK)}
 
@@ -68,6 +68,11 @@ class Owner:
         if old in self.expected:
             self.expected[new] = self.expected.pop(old)
         self.disk = new if self.disk == old else self.disk
+
+    async def confirm(self):
+        """No other node can take it."""
+
+    withdraw = confirm
 
     @contextlib.asynccontextmanager
     async def paused(self):

@@ -32,6 +32,8 @@ from novacron.orchestration.scheduler.candidates import (
     need_to_recover,
 )
 from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
+from novacron.orchestration.vms.shared_volumes import with_leftovers
+from novacron.orchestration.vms.trash.entries import without_snapshot
 from novacron.pacing import clock, stalls
 from novacron.placement.hosts import disk
 from novacron.record import Record
@@ -44,6 +46,7 @@ from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.pool import pool_timeout_error
 from novacron.vm.storage.pool_threads import TIMEOUT_SECONDS
+from novacron.vm.storage.volumes import volumes_of
 from novacron.vm.storage.writers import FormerHosts, Writers, stay_of
 
 if TYPE_CHECKING:
@@ -100,7 +103,7 @@ class Takeovers:
         if described.surrender is not None:
             lost = described.node
         if described.holder != self._neighbours.own.id:
-            described = await self._with_current_volumes(described)
+            described = _without_temporary_snapshots(await self._with_current_volumes(described))
             if lost:
                 # A mount may have changed since this node was ranked.
                 await self.check_storage(described)
@@ -117,7 +120,7 @@ class Takeovers:
             self._hosted.promoting.discard(id)
 
     async def _with_current_volumes(self, described: Description) -> Description:
-        """Finish reading what a round's task has left. Raises VmError."""
+        """Read what a round's task of release 290191266 has left. Raises VmError."""
         if not described.in_round:
             return described
         vm = described.machine
@@ -470,6 +473,16 @@ class Takeovers:
     async def _check_volumes(self, vm: Vm) -> None:
         if missing := await transfer.missing_volume(self._pools, vm, transfer.owned_pools(vm)):
             raise _other_storage_error(vm, f"the pool {missing.pool} lacks {missing.name}")
+
+
+def _without_temporary_snapshots(described: Description) -> Description:
+    """Their readers were on the former node, and fail when they next check that it has the VM."""
+    vm = described.machine
+    for snapshot in vm.snapshots:
+        if snapshot.temporary:
+            remaining = without_snapshot(vm, snapshot.id)
+            vm = with_leftovers(remaining, volumes_of(vm) - volumes_of(remaining))
+    return described.model_copy(update={"machine": vm})
 
 
 def _former_hosts(described: Description, lost: str) -> FormerHosts:

@@ -177,6 +177,9 @@ class OverlayMerger:
         deletions = plan_deletions(
             self._tree, self._owner.needed(), {*discarded, *committed, *self._committed}
         )
+        if deletions or committed:
+            # After the listing: one from after a takeover could show the new owner's disk as unused.
+            await self._owner.confirm()
         if (guest := self._owner.guest) is not None and self._nodes.keys() & deletions:
             for name in reversed(deletions):
                 if name in self._nodes:
@@ -203,13 +206,9 @@ class OverlayMerger:
         lower, upper = merge
         guest = self._owner.guest
         changed = {lower, upper, *overlays_of(self._tree).get(upper, ())}
-        if self._owner.is_open_to_takeover and not changed <= self._nodes.keys():
+        if not changed <= self._nodes.keys():
             # No fence stops qemu-img, or the rename that follows it.
-            raise VmConflictError(
-                f"cannot merge {upper} now",
-                why="QEMU does not have its files open, and another node may take the VM over",
-                remedy="the node merges it later, in a task of its own",
-            )
+            await self._owner.withdraw()
         if guest is None or lower not in self._nodes:
             await self._check_unused(lower)
             commit = await self._is_free_commit(merge) or await self._should_commit(merge)
@@ -234,6 +233,7 @@ class OverlayMerger:
             )
             if pull and not commit and await pulling.drop_backing_file(guest, pull, self._progress):
                 await block_jobs.close_node(guest, pull.lower)
+                await self._owner.confirm()
                 await self._remove(lower)
                 return
             async with block_jobs.cancelled_on_error(guest):
@@ -349,6 +349,7 @@ class OverlayMerger:
         await block_jobs.flush(guest, self._nodes[merge.upper])
         await block_jobs.finalize(guest, self._nodes[merge.lower])
         await run_or_abandon(sync, self._paths.path_of(merge.upper))
+        await self._owner.confirm()
         await self._remove(merge.lower)
 
     async def _commit_active(self, guest: RunningVm, merge: Merge) -> None:
@@ -448,6 +449,7 @@ class OverlayMerger:
                 self._pool.path_of(merge.upper + MARKER_SUFFIX).touch()
                 fsync_directory(self._pool.path_of(self._directory))
 
+        await self._owner.confirm()
         await trio.to_thread.run_sync(write_merged_marker)
         await self._owner.rename(merge.upper, merge.lower)
         self._committed.add(merge.upper)

@@ -156,6 +156,12 @@ class CephClient:
             )
         if number in (errno.ENOSPC, errno.EDQUOT):
             return full_error(self.pool)
+        if number == errno.ECANCELED:
+            return VmConflictError(
+                what,
+                why="another node has taken over the VM's disks",
+                remedy="find the VM with `novacron vm list`",
+            )
         if number == errno.ETIMEDOUT:
             return unreachable_error(self.pool)
         if number in (errno.EBUSY, errno.ESTALE):  # ESTALE: another client is removing the image

@@ -5,12 +5,15 @@ before its QEMU's clients are in the index, as ``writers/VM/NODE/ADDRESS``. A no
 writes ``writers/VM/generation.N`` and then reads the addresses, while a starting node writes its
 addresses and then reads the generations: whenever a host is suspended, one of them sees the other.
 No client's key is used twice, so a host that wakes cannot delete a later owner's.
+
+The node's own client is not blocklisted. Its changes to the index require its generation's key instead.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
 from novacron.vm.errors import VmConflictError
@@ -45,12 +48,12 @@ class RbdWriters(Writers):
         if changes := {self._prefix + key: value for key in keys}:
             await self._call("update", changes)
 
-    async def _read_as_owner(self, vm: Vm) -> set[str]:
+    async def _read_as_owner(self, vm: Vm, verb: str = "start") -> set[str]:
         found = await self._read()
         generations = (key.removeprefix(_GENERATION) for key in found if _GENERATION in key)
         if max(map(int, generations), default=0) > vm.current_generation():
             raise VmConflictError(
-                f"cannot start {vm.name}",
+                f"cannot {verb} {vm.name}",
                 why=f"another node has taken over its disks in pool {self._server.pool.name}",
                 remedy="find the VM with `novacron vm list`",
             )
@@ -71,6 +74,16 @@ class RbdWriters(Writers):
             text = "blocklisted the VM's former Ceph clients: %s"
             log.warning(text, ", ".join(addresses), extra={"vm": vm.name})
         await self._update(former, None)
+
+    @contextlib.asynccontextmanager
+    async def as_owner(self, vm: Vm) -> AsyncIterator[None]:
+        """Make the VM's entries depend on its generation's key, which a takeover deletes."""
+        generation = f"{_GENERATION}{vm.current_generation()}"
+        if generation not in await self._read_as_owner(vm, "change"):
+            await self._update([generation], self._server.node)  # The VM has migrated here.
+            await self._read_as_owner(vm, "change")
+        with self._server.index.requiring(directory_of(vm.id), self._prefix + generation):
+            yield
 
     async def note_foreign_clients(self) -> None:
         """Call this before QEMU opens an image: QEMU does not tell its clients' addresses."""

@@ -11,7 +11,8 @@ import contextlib
 import logging
 import random
 import secrets
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextvars import ContextVar
 from pathlib import PurePosixPath
 from typing import Any, Final, Self
 
@@ -28,6 +29,10 @@ log = logging.getLogger("novacron.vm")
 
 BUSY_PAUSES_SECONDS: Final = (0.25, 0.5, 1.0, 2.0, 4.0)
 """The longest pause before each further attempt to free an image that Ceph calls busy."""
+
+
+_REQUIRED_KEYS: ContextVar[tuple[tuple[Index, str, str], ...]] = ContextVar("keys", default=())
+"""An index, a VM's directory in it, and the key without which that directory must not change."""
 
 
 class Entry(Stored):
@@ -88,6 +93,15 @@ class Index:
         prefix = f"refs/{image}/"
         return {key.removeprefix(prefix): one for key, one in (await self.list(prefix)).items()}
 
+    @contextlib.contextmanager
+    def requiring(self, directory: str, key: str) -> Iterator[None]:
+        """Have Ceph refuse the block's commits in *directory* once *key* is gone, however late."""
+        token = _REQUIRED_KEYS.set((*_REQUIRED_KEYS.get(), (self, f"{directory}/", key)))
+        try:
+            yield
+        finally:
+            _REQUIRED_KEYS.reset(token)
+
     async def commit(self, changes: Mapping[str, Entry | None]) -> None:
         """Set or remove entries atomically, then delete what only the former ones referred to."""
         keys: dict[str, str | None] = {}
@@ -101,7 +115,12 @@ class Index:
                 keys[f"refs/{entry.image}/{name}"] = keys[name]
         if keys:
             notes = {key: old.model_dump_json() for key, old in garbage.items()}
-            await self._client.call("update", keys | notes)
+            required = [
+                key
+                for index, prefix, key in _REQUIRED_KEYS.get()
+                if index is self and any(name.startswith(prefix) for name in changes)
+            ]
+            await self._client.call("update", keys | notes, required)
         for name, entry in changes.items():
             self.cached.pop(name, None)
             self.cached |= {name: entry} if entry else {}

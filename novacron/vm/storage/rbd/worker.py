@@ -18,7 +18,7 @@ import struct
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 INDEX_OBJECT = "novacron.index"
@@ -181,10 +181,12 @@ class Session:
                 return found
             found.update(page)
 
-    def update(self, changes: dict[str, str | None]) -> None:
-        """Set and remove keys of the index, all or none."""
+    def update(self, changes: dict[str, str | None], required: Sequence[str] = ()) -> None:
+        """Set and remove keys of the index, all or none; none unless the *required* keys exist."""
         values = {key: value.encode() for key, value in changes.items() if value is not None}
         with self._cluster.rados.WriteOpCtx() as write:
+            for key in required:
+                write.omap_cmp(key, "", self._cluster.rados.LIBRADOS_CMPXATTR_OP_GT)
             if values:
                 self._io.set_omap(write, tuple(values), tuple(values.values()))
             if removed := changes.keys() - values.keys():

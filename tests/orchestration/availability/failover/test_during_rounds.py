@@ -1,15 +1,17 @@
-"""A VM in a shared pool is taken over at each step of a round's tasks, and loses no write."""
+"""A VM is taken over from a node of release 290191266 at each step of a round, and loses no write.
+
+That release publishes no change of a round's tasks, but marks the spec as ``in_round`` beforehand.
+"""
 
 from __future__ import annotations
 
-import json
 from contextlib import suppress
 from unittest.mock import patch
 
 import pytest
 import trio
 
-from novacron.orchestration.fence.hosted import IN_ROUND_LABEL
+from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.frame.requests import DeleteVm
 from novacron.orchestration.storage.ceph.requests import AddPool
 from novacron.orchestration.vms.overlays import Overlays
@@ -47,7 +49,8 @@ async def lose_after(step, old, new, value):
     prepare = old.overlays.reconciled_guest
 
     async def note_spec(id):
-        specs.append(old.hosted.encode_spec(id))
+        described = Description.decode(old.hosted.encode_spec(id))
+        specs.append(described.model_copy(update={"in_round": True}).encode())
         return await prepare(id)
 
     async def stall(*arguments, **options):
@@ -65,8 +68,6 @@ async def lose_after(step, old, new, value):
             await reached.wait()
         await write(old, f"write -P {value} 0 1M")
         await old.ownership.drop_vm(vm.id)
-    # A release that would start it from the spec's volumes finds no host with this label.
-    assert IN_ROUND_LABEL in json.loads(specs[0])["machine"]["where"]
     assert await new.hosted.rank_vms({vm.id: specs[0]}, [old.context.own.id], {}) == {vm.id: 0}
     assert await new.hosted.check_vms({vm.id: specs[0]}) == {}
     await new.takeovers.adopt(vm.id, specs[0], old.context.own.id)

@@ -27,7 +27,7 @@ from novacron.orchestration.frame.requests import DeleteVm, EditVm, OfVm, StopVm
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.locks import locked_volume
 from novacron.orchestration.nodes.vm_catalog.records import VmRecord
-from novacron.orchestration.storage.requests import TakeSnapshot
+from novacron.orchestration.storage.requests import AddDisk
 from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.storage import pool_identity
@@ -214,7 +214,7 @@ async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run
             await nursery.start(stall_round, lost.parts, vm, [])
             assert not lost.parts.fence.exposed(vm)
             published = await lost.service.store.get(SPEC_PREFIX + vm.id)
-            assert Description.decode(published.value).in_round == (vm.name == "web")
+            assert Description.decode(published.value).machine.disks == vm.disks
         lost.lose()
         await until(lambda: any(node.runs() for node in others), "a start on another node")
         [second] = [node for node in others if node.runs()]
@@ -345,8 +345,8 @@ async def test_a_task_waits_for_the_engine_that_follows_a_stopping_one(
         parts, fence = node.parts, node.parts.fence
         fence.engine.is_stopping = True
         fence.wait_settled = AsyncMock(wraps=fence.wait_settled)
-        request = TakeSnapshot(vm="web", name="before", memory=False)
-        task = await parts.snapshots.create(request, "test")
+        request = AddDisk(vm="web", name="data", size_bytes=2**20)
+        task = await parts.disks.add(request, "test")
         await until(lambda: fence.wait_settled.await_count > 2, "the task's wait")
         assert vm_named(parts.inventory, "web").id in fence.marked
         fence.engine.is_stopping = False
@@ -354,7 +354,7 @@ async def test_a_task_waits_for_the_engine_that_follows_a_stopping_one(
 
 
 async def claim_again(parts, vm):
-    """Return in the middle of the claim that follows each task."""
+    """Return in the middle of the claim that follows a task which suspends fail-over."""
     marked, mark = trio.Event(), parts.fence.mark_for_failover
 
     async def note_mark(id):

@@ -1,0 +1,323 @@
+"""A VM is taken over before each step of a task, loses no write, and is left without stray files.
+
+Its former node is either dead and later rolls the task back, or frozen and later goes on with it.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import asynccontextmanager
+from itertools import count
+
+import pytest
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.fence.hosted import LEFTOVERS_LABEL
+from novacron.orchestration.frame.requests import DeleteVm
+from novacron.orchestration.host import power
+from novacron.orchestration.storage.ceph.requests import AddPool
+from novacron.orchestration.storage.requests import (
+    CloneVm,
+    DeleteSnapshot,
+    RestoreSnapshot,
+    TakeSnapshot,
+)
+from novacron.orchestration.vms import overlays
+from novacron.tasks import queue
+from novacron.tasks.record import check_done
+from novacron.vm.archive.members import CHECKSUMS_MEMBER
+from novacron.vm.storage import qemu_img
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.volumes import other_files, volumes_of
+from tests.orchestration.availability.failover.lost_hosts import Stall, Voters, take_over
+from tests.orchestration.disk_contents import assert_clean, mebibytes
+from tests.orchestration.networks.reserving import nodes
+from tests.orchestration.qemu_host import MIB, create, do, until
+from tests.orchestration.replicas import write
+from tests.orchestration.storage.lvm.nodes import POOL, san_cluster
+from tests.sampling import soak_only, stride
+from tests.vm_names import has_vm, vm_named
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def _retry_soon(monkeypatch):
+    monkeypatch.setattr(overlays, "FIRST_RETRY_SECONDS", 0.05)
+    monkeypatch.setattr(queue, "ROLLBACK_RETRY_SECONDS", 0.05)
+    # Or the restart policy of a killed QEMU could wake only when its VM is back.
+    monkeypatch.setattr(power, "POLL_INTERVAL_SECONDS", 0.01)
+
+
+async def run(parts, action, request):
+    check_done(await parts.tasks.wait_ended((await action(request, "test")).id))
+
+
+def snapshot_names(parts):
+    return [one.name for one in vm_named(parts.inventory, "db").snapshots]
+
+
+class Operation:
+    async def prepare(self, parts):
+        """Before the stall is installed."""
+
+    async def check_success(self, old, new, stall):
+        """The operation has reported success, and *new* has the VM."""
+
+    def check_failure(self, stall):
+        """The operation has reported an error."""
+
+    def value_at_switch(self, stall):
+        return next(value for name, value in stall.done if name.endswith("switch_overlays"))
+
+
+class Snapshot(Operation):
+    memory = False
+
+    async def run(self, parts):
+        await run(
+            parts, parts.snapshots.create, TakeSnapshot(vm="db", name="s", memory=self.memory)
+        )
+
+    async def check_success(self, old, new, stall):
+        assert snapshot_names(new) == ["s"]
+
+
+class SnapshotWithMemory(Snapshot):
+    memory = True
+
+
+class SnapshotDeletion(Operation):
+    """Its merge commits the overlay to which the guest writes."""
+
+    async def prepare(self, parts):
+        await run(parts, parts.snapshots.create, TakeSnapshot(vm="db", name="s"))
+
+    async def run(self, parts):
+        await run(parts, parts.snapshots.delete, DeleteSnapshot(vm="db", snapshot="s"))
+
+    async def check_success(self, old, new, stall):
+        assert "s" not in snapshot_names(new)
+
+
+class OlderSnapshotDeletion(SnapshotDeletion):
+    """Its merge changes the volume of a later snapshot."""
+
+    async def prepare(self, parts):
+        for name in ("s", "later"):
+            await write(parts, "write -P 1 1M 3M")
+            await run(parts, parts.snapshots.create, TakeSnapshot(vm="db", name=name, memory=False))
+
+
+class Clone(Operation):
+    async def run(self, parts):
+        await run(parts, parts.clones.clone, CloneVm(vm="db", name="copy"))
+
+    async def check_success(self, old, new, stall):
+        assert await mebibytes(old, "copy") == [self.value_at_switch(stall), 1, 1, 1]
+
+
+class Export(Operation):
+    async def run(self, parts):
+        vm, self.archive = vm_named(parts.inventory, "db"), b""
+        async for chunk in parts.exports.send(vm.id, "test"):
+            self.archive += chunk
+        await until(lambda: not parts.tasks.active(vm.id), "the merge")
+
+    async def check_success(self, old, new, stall):
+        assert CHECKSUMS_MEMBER.encode() in self.archive
+        self.check_failure(stall)
+
+    def check_failure(self, stall):
+        has_read_in_time = any(name.endswith("as_qcow2") for name, _ in stall.done)
+        assert has_read_in_time or CHECKSUMS_MEMBER.encode() not in self.archive
+
+
+class BackupSnapshot(Operation):
+    name = "backup-1"
+
+    async def run(self, parts):
+        vm, snapshots = vm_named(parts.inventory, "db"), parts.temporary_snapshots
+        async with snapshots.reading(vm, self.name):
+            await snapshots.create(vm, self.name, "", f"{self.name}/{next(BITMAPS)}")
+        await until(lambda: not parts.tasks.active(vm.id), "the merge")
+
+
+class RoundSnapshot(BackupSnapshot):
+    name = "site-1"
+
+
+BITMAPS = count()
+OPERATIONS = [
+    *(Snapshot, SnapshotWithMemory, SnapshotDeletion, OlderSnapshotDeletion),
+    *(Clone, Export, BackupSnapshot, RoundSnapshot),
+]
+
+
+async def wait_tidy(parts):
+    def is_tidy():
+        vm = vm_named(parts.inventory, "db")
+        return not (parts.tasks.unfinished() or vm.leftovers or vm.id in parts.overlays._retries)
+
+    await until(is_tidy, "the clean-up")
+
+
+async def assert_whole(parts, pool, value, *, may_have_orphans=False):
+    """The disk has the last write, and the pool has just what the VM's record names."""
+    vm, driver = vm_named(parts.inventory, "db"), driver_for(parts.pools, pool)
+    assert await mebibytes(parts) == [value, 1, 1, 1]
+    assert not vm.where
+    assert not any(one.temporary for one in vm.snapshots)
+    assert all([await driver.exists(name) for name in other_files(vm, pool)])
+    present, named = await driver.list_vm_volumes(vm.id), {one.name for one in volumes_of(vm)}
+    assert present.keys() >= named if may_have_orphans else present.keys() == named
+    findings = (await parts.pool_service.check(pool, repair=may_have_orphans))["findings"]
+    kinds = {one["kind"] for one in findings if one["vm"] == "db"}
+    assert kinds <= ({"orphan"} if may_have_orphans else set())
+
+
+async def lose_before(number, operation, old, new, pool, *, wakes):
+    """Return False if the operation has no step with that *number*, so that the VM has stayed."""
+    vm, errors, ended = vm_named(old.inventory, "db"), [], trio.Event()
+    await operation.prepare(old)
+    await wait_tidy(old)
+    await old.fence.engine.claim(vm)
+    stall = Stall(old, number, (await mebibytes(old))[0])
+
+    async def attempt():
+        try:
+            await operation.run(old)
+        except NovaCronError as exc:
+            errors.append(exc)
+        ended.set()
+
+    async with trio.open_nursery() as nursery:
+        with stall.installed():
+            nursery.start_soon(attempt)
+            await until(lambda: stall.reached.is_set() or ended.is_set(), "the step")
+            if not stall.reached.is_set():
+                assert not errors
+                await operation.check_success(old, old, stall)
+                return False
+            print(f"{type(operation).__name__}, {wakes=}: step {number} is {stall.step}")
+            assert not old.hosted.is_busy(vm.id), "the task has suspended fail-over"
+            if not wakes:
+                end_tasks(old)
+            spec = json.loads(await take_over(old, new, vm))["machine"]
+            assert (LEFTOVERS_LABEL in spec["where"]) == ("leftovers" in spec)
+            assert await mebibytes(new) == [stall.value, 1, 1, 1]
+            await write(new, "write -P 255 0 1M")
+            await wait_tidy(new)
+            await assert_whole(new, pool, 255)
+    await until(lambda: not any(one.state == "running" for one in old.tasks.unfinished()))
+    await old.hosted.drop(vm.id)
+    old.fence.engine.is_lost = False
+    await until(lambda: not old.tasks.unfinished(), "the rollback")
+    # A node that wakes can still create one empty overlay, which no record will ever name.
+    await assert_whole(new, pool, 255, may_have_orphans=wakes and "create_overlay" in stall.step)
+    if errors:
+        assert not has_vm(old, "copy")
+        operation.check_failure(stall)
+    else:
+        await operation.check_success(old, new, stall)
+    return True
+
+
+def end_tasks(old):
+    """As after a power cut, the task takes no further step, and its rollback finds no lease."""
+    old.fence.engine.is_lost = True
+    for task in old.tasks.unfinished():
+        old.tasks.fail(task.id, NovaCronError("the power was cut"))
+
+
+async def reset(*both):
+    for parts in both:
+        if has_vm(parts, "copy"):
+            await do(parts, parts.vms.delete, DeleteVm(vm="copy"))
+        for name in snapshot_names(parts) if has_vm(parts, "db") else ():
+            await run(parts, parts.snapshots.delete, DeleteSnapshot(vm="db", snapshot=name))
+
+
+async def create_db(parts, pool):
+    options = {"pool": pool, "disk_bytes": 4 * MIB, "on_node_loss": "restart", "restart": "no"}
+    vm = await create(parts, "db", **options)
+    await write(parts, "write -P 1 0 4M")
+    return vm
+
+
+async def lose_at_each_step(kind, old, new, pool, *, wakes):
+    Voters(old), Voters(new)
+    await create_db(old, pool)
+    # The default run takes other steps of each operation.
+    for number in count((OPERATIONS.index(kind) + 3 * wakes) % stride(7), stride(7)):
+        if not await lose_before(number, kind(), old, new, pool, wakes=wakes):
+            break
+        old, new = new, old
+        await reset(old, new)
+    assert number >= 7
+    await reset(old, new)
+    await assert_clean(old)
+    await do(old, old.vms.delete, DeleteVm(vm="db", force=True))
+
+
+@asynccontextmanager
+async def sharing_a_directory(hosts, tmp_path):
+    pool = {"pools": {"team": str(tmp_path)}, "shared_pools": ("team",)}
+    async with hosts[0].running(**pool) as a, hosts[1].running(**pool) as b:
+        yield a, b
+
+
+@pytest.mark.parametrize("wakes", [False, True])
+@pytest.mark.parametrize("kind", OPERATIONS)
+async def test_in_a_shared_directory(hosts, tmp_path, kind, wakes):
+    async with sharing_a_directory(hosts, tmp_path) as (a, b):
+        await lose_at_each_step(kind, a, b, "team", wakes=wakes)
+
+
+@soak_only
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("wakes", [False, True])
+@pytest.mark.parametrize("kind", OPERATIONS)
+async def test_in_ceph(ceph, new_data_directory, tmp_path, kind, wakes):
+    async with nodes("ab", new_data_directory, tmp_path) as members:
+        a, b = (one.parts for one in members)
+        try:
+            await a.ceph.add(AddPool(**ceph.request()))
+            await until(lambda: b.rbd_pools.servers, "the pool on the other node")
+            await lose_at_each_step(kind, a, b, "fast", wakes=wakes)
+        finally:
+            for parts in (a, b):
+                await parts.rbd_pools.close()
+
+
+@soak_only
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("kind", OPERATIONS)
+async def test_in_a_volume_group(new_data_directory, tmp_path, kind):
+    """A host that wakes is locked out by the array, which these loop devices cannot show."""
+    async with san_cluster("ab", new_data_directory, tmp_path) as cluster:
+        await lose_at_each_step(kind, *(one.parts for one in cluster.members), POOL, wakes=False)
+
+
+async def test_a_merge_without_qemu_suspends_failover_until_its_task_ends(
+    hosts, tmp_path, monkeypatch
+):
+    async with sharing_a_directory(hosts, tmp_path) as (a, _):
+        voters, vm = Voters(a), await create_db(a, "team")
+        for name in ("base", "middle", "tip"):
+            await write(a, "write -P 2 0 1M")
+            await run(a, a.snapshots.create, TakeSnapshot(vm="db", name=name, memory=False))
+        await run(a, a.snapshots.restore, RestoreSnapshot(vm="db", snapshot="base"))
+        await wait_tidy(a)
+        await voters.claim(vm)
+        commit, seen = qemu_img.commit, []
+
+        async def note(*arguments, **options):
+            seen.append((vm.id in voters.specs, a.hosted.is_busy(vm.id)))
+            await commit(*arguments, **options)
+
+        monkeypatch.setattr(qemu_img, "commit", note)
+        await run(a, a.snapshots.delete, DeleteSnapshot(vm="db", snapshot="middle"))
+        assert seen == [(False, True)]
+        assert not a.hosted.is_busy(vm.id)
