@@ -308,7 +308,7 @@ class Scheduler(trio.abc.Instrument):
         instruments = self._runner.instruments
         if wanted:
             instruments.add_instrument(self._step_counter)
-        elif "after_task_step" in instruments:
+        elif self._step_counter in instruments["_all"]:
             instruments.remove_instrument(self._step_counter)
 
     def withhold_steps_of(self, process):
