@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -66,6 +67,19 @@ def test_pytest_has_a_fixed_order_of_sets():
 
 def test_a_seed_gives_the_same_trace_in_two_processes():
     assert replay(1, ballast=0) == replay(1, ballast=12345)
+
+
+def test_a_seed_replays_with_vms_and_their_tasks_on_another_heap():
+    def run(allocator):
+        options = "--seed", "1", "--faults", "6", "--nodes", "3", "--json"
+        command = [sys.executable, "-m", "tests.simulation", *options]
+        environment = os.environ | {"PYTHONMALLOC": allocator}
+        output = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True)
+        result = json.loads(output.stdout)
+        assert result["faults"] > 0, result["failures"]
+        return result["trace_digest"]
+
+    assert run("pymalloc") == run("malloc")
 
 
 def test_another_seed_gives_another_trace_and_an_earlier_run_changes_nothing():
