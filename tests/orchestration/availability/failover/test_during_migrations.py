@@ -16,7 +16,9 @@ from novacron.cluster.state.errors import StateUnavailableError
 from novacron.orchestration.fence.handovers import Handovers
 from novacron.orchestration.fence.keys import OWNER_PREFIX, TAKEN_PREFIX
 from novacron.orchestration.fence.migrations import MigrationFence
+from novacron.orchestration.frame.requests import OfVm
 from novacron.orchestration.host import power
+from novacron.orchestration.host.locks import locked_volume
 from novacron.orchestration.migration import handover
 from novacron.orchestration.migration.outgoing import OutgoingMigrations
 from novacron.orchestration.migration.requests import MigrateVm
@@ -342,6 +344,17 @@ async def test_a_vm_is_protected_on_arrival_and_leaves_nothing_at_the_source(clu
             assert not (await a.service.store.list(TAKEN_PREFIX)).entries
         await assert_settled([a, b, c], ["db"])
         assert not has_restarted(c, "db")
+
+
+async def test_a_paused_guest_stays_paused_and_takes_its_disks_and_their_locks(cluster):
+    async with cluster() as (a, b, _):
+        await protect(a, ["db"], pool="team")
+        await a.parts.commands.pause(OfVm(vm="db"))
+        await ended(a.parts, await migrate(a, "db"))
+        assert state(b.parts, "db")["state"] == "paused"
+        await write(b, "db", 2)
+        assert await locked_volume(b.parts.pools, vm_named(b.parts.inventory, "db"))
+        assert await mebibytes(b.parts) == [2]
 
 
 @pytest.mark.parametrize("fate", ["lost response", "never applied", "applied late", "no record"])
