@@ -214,6 +214,7 @@ nav:
       - internals/boot.md
       - internals/boot-graph.md
       - internals/faults.md
+      - internals/simulation.md
       - adr/0001-component-based-architecture.md
       - adr/0002-four-phases.md
       - adr/0003-fail-fast.md

@@ -17,9 +17,6 @@ from tests.simulation.faults import FAULTS
 from tests.simulation.plants import PLANTS
 from tests.simulation.workload import WEIGHTS
 
-PLANT_FAULTS = 300
-"""A plant that so many faults do not uncover counts as missed."""
-
 
 def _at_least(least):
     def number(text):
@@ -41,16 +38,14 @@ def parse_arguments():
     add("--only", choices=[*FAULTS, *WEIGHTS], action="append", default=[], metavar="KIND",
         help="choose only this fault or operation, of: %(choices)s")  # fmt: skip
     add("--plant", choices=PLANTS, help="put this fault into the product")
-    add("--plants", action="store_true", help="fail unless the checks find each plant")
+    add(
+        "--plants",
+        action="store_true",
+        help="fail unless the checks find each plant, or the one given",
+    )
     add("--keep-going", action="store_true", help="run the other worlds after a violation")
     add("--trace", action="store_true", help="print every event to stderr; ignores --jobs")
     return parser.parse_args()
-
-
-def print_failure(plan, violation, file):
-    print(f"\nSeed {plan.seed}, with {plan.nodes} nodes:", *violation.story, sep="\n", file=file)
-    print(f"VIOLATION ({violation.check}): {violation.what}", file=file)
-    print(f"Repeat it with: {campaign.command_for(plan)}\n", file=file, flush=True)
 
 
 def run(args):
@@ -64,7 +59,7 @@ def run(args):
     for plan, outcome in worlds:
         results.append((plan, outcome))
         if outcome.violation:
-            print_failure(plan, outcome.violation, out)
+            print(f"\n{campaign.describe_failure(plan, outcome.violation)}\n", file=out, flush=True)
             if not args.keep_going:
                 worlds.close()
     summary = campaign.summarise(results)
@@ -79,17 +74,13 @@ def run(args):
 def find_plants(args):
     print(f"seed {args.seed}", flush=True)
     missed = 0
-    for name, plant in PLANTS.items():
-        plans = campaign.plan_worlds(args.seed, PLANT_FAULTS, args.nodes or 3, plant.only, name)
-        faults, verdict = 0, "MISSED"
-        for plan, outcome in campaign.run_worlds(plans):
-            faults += outcome.faults.total()
-            if violation := outcome.violation:
-                if violation.check in plant.checks:
-                    verdict = f"found ({violation.check}: {violation.what})"
-                    break
-                print_failure(plan, violation, sys.stdout)
-        missed += verdict == "MISSED"
+    for name in [args.plant] if args.plant else PLANTS:
+        results = campaign.hunt(name, args.seed, args.nodes or 3)
+        plan, last = results[-1]
+        is_found = campaign.has_found_plant(plan, last)
+        missed += not is_found
+        verdict = f"found ({last.violation.check}: {last.violation.what})" if is_found else "MISSED"
+        faults = sum(outcome.faults.total() for _, outcome in results)
         print(f"{name}, after {faults} faults: {verdict}", flush=True)
     return int(missed > 0)
 

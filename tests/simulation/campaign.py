@@ -21,6 +21,8 @@ FAULTS_PER_WORLD = 10
 SIZES = {3: 22, 5: 12, 7: 5, 25: 1}
 """The numbers of nodes, each with its weight. The cost of a fault grows faster than the cluster."""
 SEEDS = 10**9
+PLANT_FAULTS = 300
+"""A plant that so many faults do not uncover counts as missed."""
 
 
 def plan_worlds(seed, faults, nodes=None, only=(), plant=""):
@@ -69,6 +71,31 @@ def run_worlds(plans, jobs=1, *, prints_trace=False):
         yield from zip(plans, pool.map(run_world, plans), strict=True)
     finally:
         pool.shutdown(cancel_futures=True)
+
+
+def hunt(name, seed, nodes=3):
+    """Run worlds with a plant until a check reports it. Return their plans with their outcomes."""
+    plant, results = PLANTS[name], []
+    for plan, outcome in run_worlds(plan_worlds(seed, PLANT_FAULTS, nodes, plant.only, name)):
+        results.append((plan, outcome))
+        if has_found_plant(plan, outcome):
+            break
+    return results
+
+
+def has_found_plant(plan, outcome):
+    return outcome.violation is not None and outcome.violation.check in PLANTS[plan.plant].checks
+
+
+def describe_failure(plan, violation):
+    return "\n".join(
+        (
+            f"Seed {plan.seed}, with {plan.nodes} nodes:",
+            *violation.story,
+            f"VIOLATION ({violation.check}): {violation.what}",
+            f"Repeat it with: {command_for(plan)}",
+        )
+    )
 
 
 def cpu_seconds():

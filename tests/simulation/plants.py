@@ -1,12 +1,25 @@
-"""Faults for ``--plant`` to put into the product, each of which a check must find."""
+"""Faults for ``--plant`` to put into the product, each of which a check must find.
+
+Of the cluster model's plants, two are missing: they lie in the two networks, which are not simulated.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import NamedTuple
 
+from novacron.cluster.fence import stragglers
+from novacron.cluster.fence.core import HeartbeatMonitor
+from novacron.cluster.fence.heartbeat import Heartbeat
+from novacron.orchestration.availability.failover import recovery
+from novacron.orchestration.fence import hosted, wiring
+from novacron.orchestration.fence.migrations import MigrationFence
+from novacron.orchestration.fence.start_order import StartOrder
+from novacron.orchestration.host.claim_rules import keeps_failover, yields_to_failover
 from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.vms.shared_volumes import SharedVolumes
 from tests.model.cluster import plants as of_model
+from tests.model.plants import _nothing, _replace
 
 
 class Plant(NamedTuple):
@@ -28,16 +41,109 @@ def stale_lease_at_launch():
 
         return stale
 
-    Fence.deadline_at_launch = deadline_at_start
+    _replace(Fence, "deadline_at_launch", deadline_at_start)
+
+
+def _suspend_failover_during(*prefixes):
+    def keeps(kind, vm):
+        is_suspended = yields_to_failover(kind) and kind.startswith(prefixes)
+        return not is_suspended and keeps_failover(kind, vm)
+
+    for module in (hosted, wiring):
+        _replace(module, "keeps_failover", keeps)
+
+
+def clone_suspends_failover():
+    """A VM stays down if its host dies during a clone."""
+    _suspend_failover_during("vm.clone")
+
+
+def snapshot_suspends_failover():
+    """Likewise during a snapshot."""
+    _suspend_failover_during("vm.snapshot")
+
+
+def backup_suspends_failover():
+    """Likewise while a backup takes or removes its snapshot."""
+    _suspend_failover_during("backup.")
+
+
+def export_suspends_failover():
+    """Likewise for an export."""
+    _suspend_failover_during("vm.export")
+
+
+def migration_suspends_failover():
+    """Likewise during a migration."""
+    _replace(MigrationFence, "can_keep_failover", lambda self, vm: False)
+
+
+def unpublished_overlay():
+    """QEMU writes to a new overlay of which a node that takes the VM over knows nothing."""
+    _replace(SharedVolumes, "publish", _nothing)
+
+
+def no_start_order():
+    """A fail-over ignores ``--after``."""
+
+    async def no_wait(self, id, progress=None):
+        return []
+
+    _replace(StartOrder, "wait", no_wait)
+
+
+def slow_voters_delay_failover():
+    """Slow voters make a small cluster wait ten minutes for returning nodes."""
+    _replace(stragglers, "max_wait_seconds", lambda nodes: 600.0)
+
+
+def stalls_restart_the_lease():
+    """Each stall of the voters begins the wait for a dead node's lease anew."""
+    observe = HeartbeatMonitor.observe
+
+    def untimed(self, now, counter, since=None, *, is_timed=False):
+        observe(self, now, counter, since)
+
+    _replace(HeartbeatMonitor, "observe", untimed)
+
+
+def long_lease_after_restart():
+    """A restarted node shows its VMs as protected while the lease of its clean stop still holds."""
+    _replace(Heartbeat, "announces_former_lease", property(lambda self: False))
+
+
+def confirmation_ends_no_wait():
+    """``--node-is-off`` is refused while the lease of a clean stop lasts."""
+    judge = recovery.judge_lease
+
+    def ignoring(*arguments, off_node, confirmed):
+        return judge(*arguments, off_node="", confirmed=confirmed)
+
+    _replace(recovery, "judge_lease", ignoring)
 
 
 PLANTS = {
     plant.put.__name__: plant
     for plant in (
         Plant(of_model.no_watchdog, ("two writers",), ("isolate",)),
-        Plant(stale_lease_at_launch, ("needless freeze", "liveness"), ("slow_launch",)),
         Plant(of_model.empty_rounds, ("lost write",), ("power_cut",)),
-        Plant(of_model.vms_stay_cut_off, ("liveness",), ("hung_pool",)),
+        Plant(of_model.schedule_stays_behind, ("schedule",), ("power_cut",)),
+        Plant(of_model.vms_stay_cut_off, ("liveness", "hidden wait"), ("hung_pool",)),
+        Plant(of_model.restart_for_a_link, ("needless restart",), ("lost_uplink",)),
         Plant(of_model.no_recovery_time, ("needless restart",), ("hung_server",)),
+        Plant(stale_lease_at_launch, ("needless freeze", "liveness"), ("slow_launch",)),
+        Plant(clone_suspends_failover, ("liveness",), ("power_cut", "clone")),
+        Plant(
+            snapshot_suspends_failover, ("liveness",), ("power_cut", "snapshot", "delete_snapshot")
+        ),
+        Plant(backup_suspends_failover, ("liveness",), ("power_cut", "backup")),
+        Plant(export_suspends_failover, ("liveness",), ("power_cut", "export")),
+        Plant(migration_suspends_failover, ("liveness",), ("power_cut", "migrate")),
+        Plant(unpublished_overlay, ("lost write",), ("isolate", "snapshot", "delete_snapshot")),
+        Plant(no_start_order, ("start order",), ("power_cut",)),
+        Plant(slow_voters_delay_failover, ("liveness",), ("slow_voters",)),
+        Plant(stalls_restart_the_lease, ("liveness",), ("slow_voters",)),
+        Plant(long_lease_after_restart, ("liveness",), ("stop_node",)),
+        Plant(confirmation_ends_no_wait, ("confirmation",), ("stop_node",)),
     )
 }

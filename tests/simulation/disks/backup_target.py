@@ -60,6 +60,11 @@ class BackupTarget:
         self._listing = [one for one in self._listing if one["id"] not in arguments]
         return b""
 
+    async def _list(self, arguments, stdin):
+        """Of what restic can list, this target has only snapshots."""
+        ids = [one["id"] for one in self._listing] if arguments[0] == "snapshots" else []
+        return "\n".join(ids).encode()
+
     async def _prune(self, arguments, stdin):
         return b""
 

@@ -1,0 +1,42 @@
+"""Faults on fixed seeds, which the gate always runs."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.simulation import campaign
+from tests.simulation.rounds import Plan
+
+pytestmark = pytest.mark.slow
+
+FIXED = [
+    Plan(seed=1, faults=10, nodes=3),
+    Plan(seed=2, faults=10, nodes=3),
+    Plan(seed=3, faults=10, nodes=3),
+    Plan(seed=4, faults=10, nodes=5),
+    Plan(seed=5, faults=8, nodes=7),
+    Plan(seed=6, faults=2, nodes=25),
+]
+FAILED = []
+"""Add the plan of each seed that has failed, as its command gives it. A change of the product gives a
+seed another story, so also write the order of events down in ``test_findings.py``."""
+
+
+def check(plan):
+    outcome = campaign.run_world(plan)
+    assert outcome.violation is None, campaign.describe_failure(plan, outcome.violation)
+    assert outcome.faults.total() == plan.faults
+    return outcome
+
+
+def test_a_host_loses_power_and_its_vms_run_again():
+    assert check(Plan(seed=1, faults=4, nodes=3, only=("power_cut",))).delays
+
+
+@pytest.mark.parametrize("plan", FIXED + FAILED, ids=lambda plan: f"{plan.seed}-{plan.nodes}")
+def test_the_faults_of_a_seed_violate_no_check(plan):
+    check(plan)
+
+
+def test_the_fixed_seeds_have_fifty_faults():
+    assert sum(plan.faults for plan in FIXED) >= 50
