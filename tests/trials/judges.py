@@ -6,6 +6,7 @@ last write was lost fails as a garbled one does.
 
 from __future__ import annotations
 
+import signal
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -76,6 +77,8 @@ class Judged:
     def wait_for_agent(self, vm: str = VM) -> None:
         deadline = time.monotonic() + 5 * PATIENCE
         while (done := self.host.attempt("vm", "exec", vm, "--", "true")).status:
+            if done.status == 128 + signal.SIGINT:  # The command runs in this process.
+                raise KeyboardInterrupt
             assert time.monotonic() < deadline, done.err
             time.sleep(1)
 

@@ -52,43 +52,34 @@ def back_up_and_restore(judged: Judged) -> None:
     judged.host.run("vm", "delete", "restored", "--force")
 
 
-STEPS = {
+MOVES = {
     "migration with the disk": Judged.migrate,
+    "move to the shared pool": partial(move_disk, pool="team"),
+    "migration without the disk": Judged.migrate,
+    "move to the local pool": partial(move_disk, pool="local"),
+}
+COPIES = {
     "snapshot": take_snapshot,
     "backup": back_up,
     "deletion of the snapshot": delete_snapshot,
     "next backup, restored": back_up_and_restore,
-    "move to the shared pool": partial(move_disk, pool="team"),
-    "migration without the disk": Judged.migrate,
     "return to a snapshot": return_to_snapshot,
-    "move to the local pool": partial(move_disk, pool="local"),
 }
 
 
 @pytest.mark.parametrize(
-    "names",
+    "steps",
     [
-        pytest.param(
-            [
-                "migration with the disk",
-                "move to the shared pool",
-                "migration without the disk",
-                "move to the local pool",
-            ],
-            id="moves",
-        ),
-        pytest.param(
-            ["snapshot", "deletion of the snapshot", "return to a snapshot"], id="snapshots"
-        ),
-        pytest.param(["backup", "next backup, restored"], id="backups"),
-        pytest.param(5 * [*STEPS], id="all five times"),
+        pytest.param([*MOVES.items()], id="moves"),
+        pytest.param([*COPIES.items()], id="snapshots and backups"),
+        pytest.param(5 * [*MOVES.items(), *COPIES.items()], id="both five times"),
     ],
 )
-def test_the_judges_find_no_fault(names: list[str]) -> None:
+def test_the_judges_find_no_fault(steps) -> None:
     with judged_vm() as judged:
-        for name in names:
+        for name, step in steps:
             judged.write_stripe()
-            STEPS[name](judged)
+            step(judged)
             judged.await_verdicts()
             print(f"{name}: no fault after these passes: {judged.passes()}", flush=True)
 
