@@ -21,10 +21,11 @@ SEEDS = "tests/simulation/test_seeds.py"
 """The simulation's faults on fixed seeds, which always run."""
 
 _UNRECORDED_SECONDS = 10.0
+_ESTIMATES = {SEEDS: 45.0}
 
 
 def cost(tests: Collection[str], costs: Mapping[str, float]) -> float:
-    return sum(costs.get(test, _UNRECORDED_SECONDS) for test in tests)
+    return sum(costs.get(test, _ESTIMATES.get(test, _UNRECORDED_SECONDS)) for test in tests)
 
 
 def choose(

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.gate.base import Checkout
+from tests.gate.budget import SEEDS
 from tests.gate.selection import Selection
 
 pytestmark = pytest.mark.slow
@@ -68,3 +69,8 @@ def test_every_file_of_the_product_is_reached(reach):
     )
     # Only `make docs` and the scripts of the Debian package run these.
     assert unreached == {"novacron/database/sqlite/snapshot.py", "novacron/vm/networks/teardown.py"}
+
+
+def test_the_file_of_the_fixed_seeds_exists():
+    """After a rename, the gate would pass without them."""
+    assert SEEDS in Checkout(ROOT).files()

@@ -6,13 +6,13 @@ last write was lost fails as a garbled one does.
 
 from __future__ import annotations
 
-import signal
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from guest.build import APPEND
 from guest.judges import build_judges
+from novacron.system import exits
 from novacron.units import MIB
 from tests.trials.site import PATIENCE, Host, Site, open_site
 from tests.vm.backups.repositories import PASSWORD, quick_repository
@@ -77,7 +77,7 @@ class Judged:
     def wait_for_agent(self, vm: str = VM) -> None:
         deadline = time.monotonic() + 5 * PATIENCE
         while (done := self.host.attempt("vm", "exec", vm, "--", "true")).status:
-            if done.status == 128 + signal.SIGINT:  # The command runs in this process.
+            if done.status == exits.INTERRUPTED:  # The command runs in this process.
                 raise KeyboardInterrupt
             assert time.monotonic() < deadline, done.err
             time.sleep(1)
