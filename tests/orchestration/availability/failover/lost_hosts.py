@@ -59,6 +59,8 @@ class Voters:
             await self.commit(id, spec)
         return True
 
+    wait_published = publish_now
+
     async def commit(self, id, spec):
         self.deadline(id, id)
         self.specs[id] = spec

@@ -14,7 +14,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.fence.hosted import LEFTOVERS_LABEL
-from novacron.orchestration.frame.requests import DeleteVm
+from novacron.orchestration.frame.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.host import power
 from novacron.orchestration.storage.ceph.requests import AddPool
 from novacron.orchestration.storage.requests import (
@@ -210,12 +210,16 @@ async def lose_before(number, operation, old, new, pool, *, wakes):
             await write(new, "write -P 255 0 1M")
             await wait_tidy(new)
             await assert_whole(new, pool, 255)
+            if wakes:  # QEMU's locks would stop most of what the former node must not try.
+                await do(new, new.commands.stop, StopVm(vm="db", force=True))
     await until(lambda: not any(one.state == "running" for one in old.tasks.unfinished()))
     await old.hosted.drop(vm.id)
     old.fence.engine.is_lost = False
     await until(lambda: not old.tasks.unfinished(), "the rollback")
     # A node that wakes can still create one empty overlay, which no record will ever name.
     await assert_whole(new, pool, 255, may_have_orphans=wakes and "create_overlay" in stall.step)
+    if wakes:
+        await do(new, new.commands.start, OfVm(vm="db"))
     if errors:
         assert not has_vm(old, "copy")
         operation.check_failure(stall)
