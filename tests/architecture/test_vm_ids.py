@@ -34,6 +34,7 @@ CASTS = {
     "links": {"kept_addresses.vm_ids()"},
     "pools": {"finding.owner", "one.owner"},
     "power": {"id"},
+    "snapshots": {"PurePosixPath(step.file).parent.name"},
     "state_saver": {"copy.vm_id"},
     "store": {"found.vm_id", "vm_id"},
     "surroundings": {"index.vm_of(lv)"},
@@ -43,6 +44,7 @@ CASTS = {
     "own": {"held"},
     "reception": {"data.decode('ascii', 'replace')"},
     "restore_plan": {"id"},
+    "shared_volumes": {"task.task.holds[0]"},
     "verification": {"request.source"},
     "wiring": {"changed"},
 }

@@ -86,7 +86,7 @@ class WholeSteps(Steps):
         step = random.randrange(STEPS_WITH_REPLICA if name == REPLICATED else TASK_STEPS[task])
         memory = random.choice(((), ("--no-memory",)))
         command = {
-            "clone": ("vm", "clone", name, CLONE, "--isolated"),
+            "clone": ("vm", "clone", name, CLONE),
             "snapshot": ("vm", "snapshot", name, f"step-{self.done}", *memory),
             "backup": ("backup", "create", name),
         }[task]
@@ -115,7 +115,7 @@ class WholeSteps(Steps):
         for host in (one for one in site.hosts if CLONE in one.vms()):
             clones = [one for one in host.ask("tasks")["tasks"] if one["kind"] == "vm.clone"]
             if clones[0]["state"] == "done":
-                host.run("vm", "delete", CLONE)
+                host.run("vm", "delete", CLONE, "--force")
         site.until_whole()
 
         def is_tidy() -> bool:
