@@ -169,9 +169,10 @@ class VmRecovery:
         arguments = RecoverTask(id=id, node_is_off=request.node_is_off, start=request.start)
         if vm is not None and not await self._ownership.new_owner_name(id):
             is_to_start = request.node_is_off and request.start and not request.forget
-            if not (is_to_start and (node := self._late_writes.awaited_host(id))):
+            wait = self._power.state(id).failover_wait
+            if not (is_to_start and wait and wait.kind == "watchdog"):
                 raise _node_is_up_error(vm.name, self._own.name, "that node is up")
-            await self._end_wait_for_watchdog(vm, node)
+            await self._end_wait_for_watchdog(vm)
             return await self._tasks.enqueue(
                 arguments, vm.name, caller=caller, holds=[id], resumes=True
             )
@@ -300,15 +301,17 @@ class VmRecovery:
                     remedy=f"to end that wait: novacron vm recover {vm['name']} --on {one.node.name} --node-is-off",
                 )
 
-    async def _end_wait_for_watchdog(self, vm: Vm, node: str) -> None:
-        """Believe that *node*, from which this one has taken *vm*, is off unless it shows life."""
-        detector = self._detector()
+    async def _end_wait_for_watchdog(self, vm: Vm) -> None:
+        """Believe that the host from which this node has taken *vm* is off, unless it shows life."""
         up = [one for one in await self._neighbours.query_all() if one.state != "silent"]
+        node, detector = self._late_writes.awaited_host(vm.id), self._detector()
         is_up = any(one.node.id == node for one in up) or _peers_that_reach(node, up)
-        if is_up or detector is None or node not in detector.failed_nodes():
+        if not node or is_up or detector is None or node not in detector.failed_nodes():
             raise VmConflictError(
-                f"cannot end the wait of {vm.name} for the watchdog of {self._catalog.name_of(node)}",
-                why="that node still responds or renews its lease, so its host may be running",
+                f"cannot end the wait of {vm.name} for a watchdog",
+                why="its former node still responds or renews its lease, so that host may be running"
+                if node
+                else "a host that has given the VM up, or one that had it earlier, may still write to its disks",
                 remedy="wait until the time that `novacron cluster status` shows",
             )
         self._late_writes.confirm_off(vm.id)

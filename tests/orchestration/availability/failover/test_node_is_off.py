@@ -82,7 +82,7 @@ async def test_the_wait_for_a_watchdog_ends_unless_an_earlier_host_may_write_too
                         return node
                 await trio.sleep(0.1)
 
-        with pytest.raises(VmConflictError):
+        with pytest.raises(VmConflictError, match="had it earlier"):
             await (await heir_of("web")).recover("web", node_is_off=True)
         heir = await heir_of("db")
         with pytest.raises(VmConflictError):

@@ -205,6 +205,8 @@ async def test_a_vm_stays_while_no_host_has_its_link_and_migrates_once_one_has(
             "a has lost the uplink of bridge br0 (own-up has no carrier); the VM stays because "
             "no other host has shown that the uplink of bridge br0 works there"
         )
+        wait = state(a, "db")["failover_wait"]
+        assert (wait["kind"], wait["until"]) == ("host_fault", None)
         assert a.tasks.view(task.id)["state"] == "running"
         ip("link set br0-far up")
         assert "has to leave its host" in (await failure(a, task))["what"]
