@@ -6,7 +6,7 @@ import trio
 
 from novacron.units import MIB
 from tests.simulation import facts
-from tests.simulation.calls import call, run_task
+from tests.simulation.calls import call, list_vms, run_task
 from tests.simulation.qemu.test_in_cluster import protected_vm
 from tests.simulation.world import simulate
 
@@ -67,3 +67,16 @@ def test_a_guest_that_has_a_disk_error_during_its_migration_runs_again():
         return has_failed, len(facts.guest_hosts(world, id))
 
     assert simulate(scenario, seed=1) == (True, 1)
+
+
+def test_a_node_that_has_listed_a_vm_before_shows_its_wait():
+    async def scenario(world):
+        host, asked, _ = world.hosts
+        await protected_vm(world, host)
+        await list_vms(asked)
+        await host.stop_node()
+        await trio.sleep(20)
+        [listed] = await list_vms(asked)
+        return listed.get("failover_wait", {}).get("kind")
+
+    assert simulate(scenario, seed=1) == "planned_stop"

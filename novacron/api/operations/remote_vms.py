@@ -44,7 +44,10 @@ def list_remote_vms(
             found[vm["id"]] = listed
     for vm in stranded:
         # Its node's last report also has its addresses and the age of its replica.
-        found[vm["id"]] = {**found.get(vm["id"], vm), "why": vm["why"], "stranded": True}
+        listed = found[vm["id"]] = {**found.get(vm["id"], vm), "why": vm["why"], "stranded": True}
+        listed.pop("failover_wait", None)
+        if "failover_wait" in vm:
+            listed["failover_wait"] = vm["failover_wait"]
     return sorted(found.values(), key=lambda vm: _sort_key(vm, vm["node"]))
 
 
