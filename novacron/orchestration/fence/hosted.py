@@ -369,7 +369,8 @@ class HostedVms:
         while True:
             async with self._starts:
                 # A task relies on the state in which it found the VM, and may migrate or delete it.
-                if not self._is_being_changed(id):
+                # Beside an operator's launch this start would fail, and give the VM up.
+                if not (self._is_being_changed(id) or self._power.state(id).is_launching):
                     started = self._starting[id] = trio.Event()
                     try:
                         return await self._start_unless_stopped(id)

@@ -87,6 +87,8 @@ class Node(sharing.Member):
         self.ended = trio.Event()
         with trio.CancelScope() as self.scope:
             await super()._run(task_status)
+        with trio.CancelScope(shield=True):
+            await self.parts.rbd_pools.close()  # Its worker process would outlive the test.
         self.ended.set()
 
     def kill(self):

@@ -6,6 +6,7 @@ import os
 from functools import partial
 
 import pytest
+import trio
 
 from novacron.orchestration.availability.failover.requests import RecoverVm
 from novacron.orchestration.fence import start_order
@@ -94,11 +95,21 @@ async def test_a_fail_over_keeps_the_order_across_nodes(cluster, ports):
 
         # Nothing waits for a VM that no node is going to start.
         await until(lambda: runs(b, "db") and runs(c, "free"), "the first starts")
-        await until(lambda: waits_for(b, "proxy") and waits_for(c, "unwanted"), "the waits")
+        await until(lambda: waits_for(b, "proxy"), "the wait on b")
+        await until(lambda: all(waits_for(c, name) for name in ("shop", "urgent", "unwanted")))
         await until_refused_again(asked, "db")
         assert (waits_for(c, "shop"), waits_for(b, "proxy")) == ("db", "shop")
         assert state(c.parts, "shop")["failover_wait"]["kind"] == "start_order"
 
+        # The wait ends during an operator's launch, and must not take that for a failed start.
+        launch = c.parts.power._start_qemu
+
+        async def launch_slowly(*arguments, **options):
+            await until(lambda: not waits_for(c, "urgent"), "the end of the wait")
+            await trio.sleep(start_order.POLL_SECONDS)
+            return await launch(*arguments, **options)
+
+        c.parts.power._start_qemu = launch_slowly
         await do(c.parts, c.parts.commands.start, OfVm(vm="urgent"))
         await do(c.parts, c.parts.commands.stop, StopVm(vm="unwanted", force=True))
         await until(lambda: c.parts.hosted.awaiting_start == {id_of(c.parts, "shop")}, "two ends")
