@@ -11,6 +11,7 @@ from functools import partial
 import pytest
 import trio
 
+from novacron.cluster.fence import known_owners
 from novacron.orchestration.fence.keys import OWNER_PREFIX
 from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.qemu_host import create
@@ -132,5 +133,33 @@ def test_a_vm_that_cannot_fail_over_keeps_no_deadline_from_its_migration():
         await migrate(source, destination, vm)
         await trio.sleep(30)
         await check_writes_go_on(world, vm, destination)
+
+    simulate(scenario, seed=1)
+
+
+@pytest.mark.parametrize("seconds", [7, 13, 40])
+def test_voters_that_stall_in_a_hand_over_do_not_restart_the_guest(seconds):
+    async def scenario(world):
+        vm, source, destination = await pause_in_migration(world, "shared")
+        ends = [*source.qemu.qemus(), *destination.qemu.qemus()]
+        world.voters.stall(seconds)
+        await trio.sleep(seconds + 60)
+        [host] = facts.guest_hosts(world, vm.id)
+        assert host.qemu.qemus()[0] in ends, "the guest has lost its memory"
+        await check_writes_go_on(world, vm, host)
+
+    simulate(scenario, seed=1)
+
+
+def test_a_source_that_watches_the_owners_can_take_its_former_vm_over():
+    async def scenario(world):
+        known_owners.MAX_POLLED_OWNERS = -1  # In the simulation's own process.
+        source, destination, third = world.hosts
+        vm = await protected_vm(world, source)
+        await migrate(source, destination, vm)
+        third.boot.parts.hosted.is_busy = lambda id: True
+        destination.power_off()
+        await trio.sleep(150)
+        await check_writes_go_on(world, vm, source)
 
     simulate(scenario, seed=1)

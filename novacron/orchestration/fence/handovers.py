@@ -14,7 +14,7 @@ from typing import Final, Literal, Protocol, TypeVar
 import trio
 
 from novacron.cluster.fence.known_owners import KnownOwners
-from novacron.cluster.state.errors import StateError
+from novacron.cluster.state.errors import StateError, StateUnknownError
 from novacron.cluster.state.store import Delete, Expect, Put, Revision, StateStore
 from novacron.orchestration.fence.contract import LocalVms
 from novacron.orchestration.fence.keys import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
@@ -25,6 +25,10 @@ Result = TypeVar("Result")
 
 COMMIT_SECONDS: Final = 5.0
 """For each step of a hand-over. The guest is paused meanwhile, and had better stay on the source."""
+DOUBT_SECONDS: Final = 120.0
+"""How long the destination repeats a commit that may still apply. If it applied after the
+destination had discarded its copy, the guest would restart although no host is lost."""
+RETRY_SECONDS: Final = 0.5
 
 Outcome = Literal["kept", "lost", "withdrawn"]
 """``withdrawn``: the VM has no owner key, so the destination's record alone decides."""
@@ -136,23 +140,38 @@ class Handovers:
         # This node may start the VM from the spec, and have no receipt. The notice tells the source.
         notice = Put(_notice_key(source, id), own)
         changes = [Put(OWNER_PREFIX + id, own), Put(SPEC_PREFIX + id, spec), notice]
-        won, failure = None, None
-        try:
-            won = await self._commit(id, token, changes)
-        except StateError as exc:
-            failure = exc
-        if won is None:
-            # A commit whose response was lost is repeated, and then conflicts with itself.
-            entry = await self._store.get(OWNER_PREFIX + id, within=COMMIT_SECONDS)
-            if entry is None or entry.value != own:
-                if failure is not None:
-                    raise failure
-                return False
-            won = entry.revision
+        if (won := await self._commit_until_decided(id, token, changes)) is None:
+            return False
         self._owned[id], self._published[id] = won, spec
         await register(True)
         self._engine.notify_settled()
         return True
+
+    async def _commit_until_decided(
+        self, id: VmId, token: Revision, changes: list[Put]
+    ) -> Revision | None:
+        """Return this node's token, or None if another node has spent *token*. Raises StateError."""
+        give_up_at, is_in_doubt = trio.current_time() + DOUBT_SECONDS, False
+        while True:
+            failure: StateError | None = None
+            try:
+                if (won := await self._commit(id, token, changes)) is not None:
+                    return won
+                is_in_doubt = True  # A commit that is repeated conflicts with itself.
+            except StateError as exc:
+                failure = exc
+                is_in_doubt |= isinstance(exc, StateUnknownError)
+            try:
+                entry = await self._store.get(OWNER_PREFIX + id, within=COMMIT_SECONDS)
+                if entry is not None and entry.value == self._node.encode():
+                    return entry.revision
+                if failure is None or entry is None or entry.revision != token:
+                    return None
+            except StateError as exc:
+                failure = exc
+            if not is_in_doubt or self._engine.is_leaving() or trio.current_time() >= give_up_at:
+                raise failure
+            await trio.sleep(RETRY_SECONDS)
 
     async def _withdraw(
         self, id: VmId, token: Revision, register: Callable[[bool], Awaitable[None]]
@@ -205,7 +224,6 @@ class Handovers:
         async with self._lock:
             self._owned.pop(id, None)
             self._published.pop(id, None)
-            self._known.note(id, None)
             await self._hosted.unmark_for_failover(id)
             self._engine.notify_settled()
         # After a failure, the next heartbeat has the notices read and deleted.
