@@ -65,6 +65,11 @@ def test_pytest_has_a_fixed_order_of_sets():
     assert not sys.flags.hash_randomization
 
 
+def test_the_programs_that_tests_start_keep_a_random_order_of_sets():
+    command = [sys.executable, "-c", "import sys; print(sys.flags.hash_randomization)"]
+    assert subprocess.check_output(command, text=True) == "1\n"
+
+
 def test_a_seed_gives_the_same_trace_in_two_processes():
     assert replay(1, ballast=0) == replay(1, ballast=12345)
 
