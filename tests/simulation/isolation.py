@@ -56,12 +56,17 @@ class Child:
 def _directory_of(name):
     """Yield an empty directory whose path depends only on *name*, since paths are hashed and sent.
 
-    Runs of the same name take turns.
+    Runs of the same name take turns. Only if another user has that path does a run get another.
     """
-    path = Path(MEMORY_DIRECTORY, f"ncs-{os.getuid()}-{zlib.crc32(name.encode()):08x}")
+    number = zlib.crc32(name.encode())
     while True:
-        path.mkdir(mode=0o700, exist_ok=True)
+        path = Path(MEMORY_DIRECTORY, f"ncs-{number:09x}")
+        with contextlib.suppress(FileExistsError):
+            path.mkdir(mode=0o700)
         with contextlib.suppress(FileNotFoundError):
+            if path.lstat().st_uid != os.geteuid():
+                number += 1
+                continue
             descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             status = os.fstat(descriptor)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import builtins
+import contextlib
 import io
 import os
 import posix
 import socket
 import stat
+import time
+from functools import partial
 
 import psutil
 
@@ -78,6 +81,11 @@ class Machine:
 
 def install(world):
     """Answer the calls of every host's processes from its :class:`Machine`."""
+    os.environ["TZ"] = "UTC"
+    time.tzset()
+    os.umask(0o022)
+    # The order in a directory of tmpfs has changed with the kernel's version.
+    os.listdir, os.scandir = partial(_sorted_names, os.listdir), partial(_SortedEntries, os.scandir)
     builtins.open = io.open = _redirected(io.open)
     for name in ("open", "listdir", "scandir", "stat", "readlink"):
         setattr(os, name, _redirected(getattr(os, name)))
@@ -90,6 +98,25 @@ def install(world):
     os.sysconf = _of_host(os.sysconf, _configuration)
     socket.gethostname = _of_host(socket.gethostname, lambda host: host.name)
     psutil.net_if_addrs = dict
+
+
+def _sorted_names(listdir, path="."):
+    return sorted(listdir(path))
+
+
+class _SortedEntries(contextlib.AbstractContextManager):
+    def __init__(self, scandir, path="."):
+        with scandir(path) as entries:
+            self._entries = iter(sorted(entries, key=lambda entry: entry.name))
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        return next(self._entries)
+
+    def __exit__(self, *exception):
+        pass
 
 
 def _configuration(host, name):
