@@ -55,9 +55,14 @@ async def _recover(world, workload, vm, off, report):
                 return
             world.trace.record("operator", command)
             await run_task(host, "vm.recover", name=vm.id, node_is_off=True)
-            return
+            break
         except REFUSALS as exc:
             world.trace.record("operator", f"`{command}` has failed: {exc}")
             if world.now > deadline:
                 report("confirmation", f"{off} is off, but `{command}` keeps failing: {exc}")
         await trio.sleep(RETRY_SECONDS)
+    deadline = max(world.now, facts.locks_end(off, vm)) + LIMIT_SECONDS
+    while not facts.guest_hosts(world, vm.id):
+        if world.now > deadline:
+            report("confirmation", f"`{command}` has succeeded, but {vm.name} does not run")
+        await trio.sleep(1)

@@ -39,8 +39,8 @@ class Safety:
         for host in self._world.hosts:
             is_judged = host.can_run and self._world.now > self._thawed_at[host] + THAW_SECONDS
             for qemu in host.qemu.qemus() if is_judged else ():
-                if qemu.runs_guest and running.setdefault(qemu.vm_id, host) is not host:
-                    places = f"{running[qemu.vm_id]} and on {host}"
+                if qemu.runs_guest and running.setdefault(qemu.vm_id, qemu) is not qemu:
+                    places = f"{running[qemu.vm_id].host} and on {host}"
                     self._report("two writers", f"the guest of {qemu.name} runs on {places}")
 
 

@@ -34,6 +34,12 @@ class Fault:
         self.world, self.host, self.random = world, host, random
         self.others = [one for one in world.hosts if one is not host]
         self.sequel_over = trio.Event()
+        self.has_hit = False
+        """Only such a fault is counted. One that finds its victim later sets this itself."""
+
+    def has_victim(self):
+        """Return whether :meth:`begin` would change anything now."""
+        return self.host.is_on
 
     def begin(self):
         """Strike at once, and return what has happened."""
@@ -59,8 +65,15 @@ def _switch_on(host):
     host.start_node_soon()
 
 
+def _node_runs(host):
+    return host.boot is not None and host.boot.process.can_run
+
+
 class KillNode(Fault):
     name, weight = "kill_node", 4
+
+    def has_victim(self):
+        return self.host.boot is not None
 
     def begin(self):
         self.host.kill_node()
@@ -84,6 +97,9 @@ class PowerCut(Fault):
 class FreezeNode(Fault):
     name = "freeze_node"
 
+    def has_victim(self):
+        return _node_runs(self.host)
+
     def begin(self):
         self.host.freeze_node()
         return f"the node of {self.host} freezes"
@@ -94,6 +110,9 @@ class FreezeNode(Fault):
 
 class FreezeHost(Fault):
     name = "freeze_host"
+
+    def has_victim(self):
+        return self.host.can_run
 
     def begin(self):
         self.host.freeze()
@@ -107,6 +126,9 @@ class StopNode(Fault):
     """The node is restarted, as for an upgrade. Its host often loses power soon afterwards."""
 
     name, has_sequel = "stop_node", True
+
+    def has_victim(self):
+        return self.host.boot is not None
 
     def begin(self):
         if self.host.boot is not None:
@@ -139,6 +161,9 @@ class Blackout(Fault):
     """All hosts lose power. The victim returns last, when the fault ends."""
 
     name, weight = "blackout", 1
+
+    def has_victim(self):
+        return any(host.is_on for host in self.world.hosts)
 
     def begin(self):
         for host in self.world.hosts:
@@ -231,8 +256,23 @@ class CutCable(_Cut):
         await super().end()
 
 
-class LoseAnswers(Fault):
-    name, upsets_state, max_seconds = "lost_answers", True, 25.0
+class _UpsetCommits(Fault):
+    upsets_state, max_seconds = True, 25.0
+
+    def has_victim(self):
+        return False
+
+    async def last(self):
+        upset = self.world.voters.upset_commits
+        before = upset[self.name]
+        try:
+            await trio.sleep_forever()
+        finally:
+            self.has_hit = upset[self.name] > before
+
+
+class LoseAnswers(_UpsetCommits):
+    name = "lost_answers"
 
     def begin(self):
         share = self.world.voters.lost_answers = self.random.choice((0.1, 0.3, 0.7))
@@ -242,8 +282,8 @@ class LoseAnswers(Fault):
         self.world.voters.lost_answers = 0.0
 
 
-class CommitLate(Fault):
-    name, upsets_state, max_seconds = "late_commits", True, 25.0
+class CommitLate(_UpsetCommits):
+    name = "late_commits"
 
     def begin(self):
         share = self.world.voters.late_commits = self.random.choice((0.1, 0.3, 0.7))
@@ -257,6 +297,9 @@ class SlowVoters(Fault):
     """The voters' disks stall again and again. The victim often loses power meanwhile."""
 
     name, weight, has_sequel, slows_state = "slow_voters", 1, True, True
+
+    def has_victim(self):
+        return self.world.voters.has_quorum()
 
     def begin(self):
         self._seconds, self._period = self.random.choice(((0.5, 1.0), (3.5, 7.0), (4.5, 7.0)))
@@ -344,6 +387,9 @@ class StallThread(Fault):
 
     name, is_harmless, max_seconds = "slow_disk", True, 20.0
 
+    def has_victim(self):
+        return False
+
     def begin(self):
         self._over, self._held = trio.Event(), None
         self.host.thread_gates.append(self._gate)
@@ -352,7 +398,7 @@ class StallThread(Fault):
     def _gate(self, function, args):
         call = self.world.threads.running
         if self._held is None and is_in_queue(call.task):
-            self._held = call
+            self._held, self.has_hit = call, True
         return self._over if call is self._held else None
 
     async def end(self):
@@ -375,11 +421,14 @@ class CrashLauncher(Fault):
 
     name, weight, max_seconds = "crash_launcher", 1, 20.0
 
+    def has_victim(self):
+        programs = self.host.qemu
+        return programs.launcher is not None and all(map(_may_crash, programs.qemus()))
+
     def begin(self):
-        launcher = self.host.qemu.launcher
-        if launcher is None or not all(map(_may_crash, self.host.qemu.qemus())):
+        if not self.has_victim():
             return f"the launcher of {self.host} is spared"
-        launcher.crash()
+        self.host.qemu.launcher.crash()
         return f"the launcher of {self.host} crashes"
 
     async def end(self):
@@ -391,6 +440,9 @@ class LaunchSlowly(Fault):
 
     name, weight, is_harmless, has_sequel, max_seconds = "slow_launch", 1, True, True, 20.0
     STALL_SECONDS = 13.0
+
+    def has_victim(self):
+        return any(map(_may_crash, self.host.qemu.qemus()))
 
     def begin(self):
         self._over, self._vm_id = trio.Event(), None

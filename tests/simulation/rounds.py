@@ -27,6 +27,8 @@ ATTENDED_SHARE = 0.6
 BRIEF_SECONDS = ((0.0, 4.0), (8.0, 16.0), (8.0, 16.0), (18.0, 26.0))
 """A fault ends early, or about when the others take over, or about when a fence ends."""
 TAKEOVER_STEPS = 400
+ROUNDS_PER_FAULT = 20
+"""With ``--only``, a fault may never find a victim."""
 
 
 @dataclass(frozen=True)
@@ -61,8 +63,8 @@ class Rounds:
         self._liveness = Liveness(world, self._workload, self._report)
         self._safety = checks.Safety(world, self._workload, self._report)
         self._restraint = None
-        self._outcome = Outcome()
-        self._steps = dict(STEPS)
+        self._rounds = []
+        """The blows of each."""
         self._first_event = 0
         self._kinds = [one for name, one in FAULTS.items() if name in plan.only] or [
             *FAULTS.values()
@@ -75,7 +77,9 @@ class Rounds:
         self._restraint = Restraint(self._world, self._workload, self._liveness, self._report)
         self._tick()
         await self._recover()
-        while (left := self._plan.faults - self._outcome.faults.total()) > 0:
+        for _ in range(self._plan.faults * ROUNDS_PER_FAULT):
+            if (left := self._plan.faults - sum(map(len, self._hits()))) <= 0:
+                break
             is_double = left > 1 and self._random.random() < SECOND_FAULT_SHARE
             await self._play_round(is_double)
             await self._recover()
@@ -83,8 +87,16 @@ class Rounds:
         await check_schedule(self._world, self._workload, self._report)
         self._finish()
 
+    def _hits(self):
+        return [[blow for blow in blows if blow.fault.has_hit] for blows in self._rounds]
+
     def _finish(self, violation=None):
-        outcome, world = self._outcome, self._world
+        outcome, world = Outcome(), self._world
+        for blows in self._hits():
+            outcome.double_faults += len(blows) > 1
+            for blow in blows:
+                outcome.faults[blow.fault.name] += 1
+                outcome.struck_tasks += blow.tasks
         outcome.violation, outcome.delays = violation, self._liveness.delays
         outcome.digest, outcome.simulated_seconds = world.trace.digest, world.now
         world.finish(outcome)
@@ -123,7 +135,7 @@ class Rounds:
         self._tell("round", ", ".join(places))
         first = _Blow(self._draw_fault(operation))
         blows = [first, _Blow(self._draw_fault(operation))] if is_double else [first]
-        self._outcome.double_faults += is_double
+        self._rounds.append(blows)
         self._restraint.may_restart = is_double or not first.fault.is_harmless
         async with trio.open_nursery() as operator:
             if operation is None:
@@ -150,7 +162,7 @@ class Rounds:
 
     async def _operate(self, operation, blow):
         """Run *operation*, and strike after any step of its tasks, or else right after their end."""
-        steps = self._random.randint(1, self._steps[operation.kind])
+        steps = self._random.randint(1, STEPS[operation.kind])
         strike = self._world.strike(
             lambda: self._strike(blow, f", at step {steps} of that operation"),
             after_steps=steps,
@@ -162,8 +174,6 @@ class Rounds:
         try:
             await operation.run()
             self._tell("operator", f"`{operation.text}` has succeeded")
-            if not strike.has_struck:
-                self._steps[operation.kind] = max(1, steps - strike.steps_left)
         except REFUSALS as exc:
             self._tell("operator", f"`{operation.text}` has failed: {exc}")
         except Exception:
@@ -177,8 +187,8 @@ class Rounds:
         self._liveness.observe()
         for host in filter(facts.is_awake, self._world.hosts):
             running = host.boot.parts.tasks.list("active")
-            self._outcome.struck_tasks.update({task["kind"] for task in running})
-        self._outcome.faults[blow.fault.name] += 1
+            blow.tasks.update({task["kind"] for task in running})
+        blow.fault.has_hit = blow.fault.has_victim()
         self._liveness.faults.append(blow.fault)
         self._tell("fault", blow.fault.begin() + when)
         blow.struck.set()
@@ -282,3 +292,4 @@ class Rounds:
 class _Blow:
     fault: object
     struck: trio.Event = field(default_factory=trio.Event)
+    tasks: Counter = field(default_factory=Counter)

@@ -7,6 +7,7 @@ exists, also while only that process is frozen. Raft's messages and membership a
 from __future__ import annotations
 
 import bisect
+from collections import Counter
 
 import trio
 
@@ -90,6 +91,8 @@ class Voters:
         """The share of commits that are applied, but whose caller is not told."""
         self.late_commits = 0.0
         """The share of commits that are applied many seconds later, even if their voter has died."""
+        self.upset_commits = Counter()
+        """How many have met each of these two faults."""
         self.stalled_until = 0.0
         self.scheduler, self.random = world.scheduler, world.random("voters")
         self._links, self._trace = world.links, world.trace
@@ -266,6 +269,7 @@ class VoterEngine:
         seconds = max(self.request_seconds, voters.commit_seconds())
         is_late = random.random() < voters.late_commits
         is_answer_lost = random.random() < voters.lost_answers
+        voters.upset_commits.update(late_commits=is_late, lost_answers=is_answer_lost)
         outcomes, answered = [], trio.Event()
 
         def answer(outcome):

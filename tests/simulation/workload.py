@@ -53,18 +53,18 @@ class Operation:
 
 
 STEPS = {
-    "start": 120,
-    "stop": 50,
-    "migrate": 500,
-    "snapshot": 150,
-    "delete_snapshot": 150,
-    "clone": 300,
-    "backup": 400,
-    "export": 400,
-    "drain": 900,
-    "balance": 900,
+    "start": 140,
+    "stop": 60,
+    "migrate": 850,
+    "snapshot": 270,
+    "delete_snapshot": 430,
+    "clone": 600,
+    "backup": 680,
+    "export": 320,
+    "drain": 1600,
+    "balance": 1600,
 }
-"""About how many steps the tasks of each operation take, until a world has counted its own."""
+"""A fault strikes within so many steps of an operation's tasks, so these must reach beyond the last."""
 WEIGHTS = {
     "start": 12,
     "stop": 2,
