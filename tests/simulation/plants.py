@@ -86,7 +86,7 @@ def unpublished_overlay():
 def no_start_order():
     """A fail-over ignores ``--after``."""
 
-    async def no_wait(self, id, progress=None):
+    async def no_wait(self, id, *_):
         return []
 
     _replace(StartOrder, "wait", no_wait)

@@ -64,10 +64,16 @@ class StartOrder:
         self._query_neighbours = query_neighbours
         READINESS.serve(context.peers, self._serve)
 
-    async def wait(self, id: VmId, progress: Callable[[str], None] = lambda why: None) -> list[str]:
+    async def wait(
+        self,
+        id: VmId,
+        progress: Callable[[str], None] = lambda why: None,
+        is_overruled: Callable[[], bool] = lambda: False,
+    ) -> list[str]:
         """Wait for the VM's turn, or until it is started or stopped; return what was not ready.
 
         The timeout ends a cycle, and the wait for a VM that finds no host or never gets ready.
+        A task that holds the VM keeps those commands queued, and reports them by *is_overruled*.
         """
         if (vm := self._inventory.vms.get(id)) is None or not vm.after:
             return []
@@ -75,7 +81,7 @@ class StartOrder:
         wait = timed_wait("start_order", self._timeout_seconds)
         try:
             with trio.move_on_after(self._timeout_seconds):
-                while self._is_due(vm):
+                while self._is_due(vm) and not is_overruled():
                     for other, readiness in (await self._ask_all(pending)).items():
                         if readiness == "absent":
                             missed.append(pending[other])
@@ -92,8 +98,9 @@ class StartOrder:
         finally:
             if shown:
                 self._power.report_waiting(id, "")
-        missed = sorted([*missed, *pending.values()]) if self._is_due(vm) else []
-        if missed:
+        if not self._is_due(vm) or is_overruled():
+            return []
+        if missed := sorted([*missed, *pending.values()]):
             text = "starting VM although its dependencies are not ready"
             log.warning(text, extra={"vm": vm.name, "after": missed})
         return missed

@@ -401,9 +401,11 @@ class VmRecovery:
         notes += notes_on_name(away_vms(self._catalog.cluster), vm.name, vm.id)
         if not vm.replicate_seconds:
             await self._layers.merge_if_needed(vm)
-        if missed := await self._start_order.wait(vm.id, context.progress):
+        is_overruled = partial(self._has_queued_power_command, vm.id)
+        if missed := await self._start_order.wait(vm.id, context.progress, is_overruled):
             notes.append(f"{vm.name} has started before {', '.join(missed)}, which is not ready")
-        if vm.wanted == "running" and not self._power.state(vm.id).has_qemu:
+        stays_off = any(task.holding.leaves_vm_off for task in self._tasks.active(vm.id))
+        if vm.wanted == "running" and not stays_off and not self._power.state(vm.id).has_qemu:
             context.progress("starting the VM")
             try:
                 await self._power.start(vm)
@@ -422,6 +424,10 @@ class VmRecovery:
             "copied_at": vm.taken.replica_at if vm.taken else None,
         }
         await context.commit(result={**result, **as_warning(notes)})
+
+    def _has_queued_power_command(self, id: VmId) -> bool:
+        queued = (task.holding for task in self._tasks.active(id))
+        return any(one.changes_only_power or one.leaves_vm_off for one in queued)
 
     async def _shut_out_late_writes(self, vm: Vm) -> None:
         try:

@@ -174,6 +174,37 @@ async def test_a_recovery_keeps_the_order_and_names_what_it_could_not_wait_for(c
 
 
 @pytest.mark.slow
+async def test_a_start_or_stop_ends_the_wait_of_a_recovery(cluster, ports):
+    async with cluster("ab") as (a, b):
+        await create(a.parts, "db", pool="team", **CHECKED)
+        for name in ("urgent", "unwanted"):
+            vm = await create(a.parts, name, pool="team", after=["db"])
+            await b.is_indexed(vm, lambda record: record.spec["wanted"] == "running")
+        await a.stop()
+        await ended(b.parts, await recover(b, "db"))
+        b.parts.start_order._timeout_seconds = 3600.0
+        launch, launched = b.parts.power._start_qemu, []
+
+        async def note_launch(vm, *arguments, **options):
+            launched.append(vm.name)
+            return await launch(vm, *arguments, **options)
+
+        b.parts.power._start_qemu = note_launch
+        for name, command, request in (
+            ("unwanted", b.parts.commands.stop, StopVm(vm="unwanted", force=True)),
+            ("urgent", b.parts.commands.start, OfVm(vm="urgent")),
+        ):
+            task = await recover(b, name)
+            await until(lambda name=name: waits_for(b, name), "the wait")
+            given = await command(request, "test")
+            await until(lambda name=name: not waits_for(b, name), "the end of the wait")
+            assert "warning" not in await ended(b.parts, task)
+            await ended(b.parts, given)
+        assert launched == ["urgent"]
+        assert runs(b, "urgent")
+
+
+@pytest.mark.slow
 async def test_the_vms_of_a_removed_node_are_recovered_in_order(cluster):
     async with cluster("ab", failover=True) as (a, b):
         names = ["first", "second", "third", "fourth"]
