@@ -12,6 +12,8 @@ import pytest
 import trio
 
 from novacron.cluster.fence import known_owners
+from novacron.cluster.state.errors import StateUnknownError
+from novacron.orchestration.fence.handovers import DOUBT_SECONDS
 from novacron.orchestration.fence.keys import OWNER_PREFIX
 from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.qemu_host import create
@@ -147,6 +149,30 @@ def test_voters_that_stall_in_a_hand_over_do_not_restart_the_guest(seconds):
         [host] = facts.guest_hosts(world, vm.id)
         assert host.qemu.qemus()[0] in ends, "the guest has lost its memory"
         await check_writes_go_on(world, vm, host)
+
+    simulate(scenario, seed=1)
+
+
+@pytest.mark.parametrize("applies", [False, True])
+def test_the_guest_does_not_wait_for_a_destination_that_is_in_doubt(applies):
+    """The destination gets no response from the voters, and its commit *applies* late or never."""
+
+    async def scenario(world):
+        vm, source, destination = await pause_in_migration(world, "shared")
+        handovers, sent = destination.boot.parts.fence.engine.handovers, []
+        commit, winner = handovers._commit, destination if applies else source
+        [qemu] = winner.qemu.qemus()
+
+        async def unanswered(*arguments):
+            sent.append(arguments)
+            if applies and len(sent) == 3:
+                await commit(*sent[0])
+            raise StateUnknownError("no response")
+
+        handovers._commit = unanswered
+        await trio.sleep(DOUBT_SECONDS / 4)
+        assert winner.qemu.qemus() == [qemu]
+        await check_writes_go_on(world, vm, winner)
 
     simulate(scenario, seed=1)
 
