@@ -20,12 +20,14 @@ async def check_waits_shown(world, workload, liveness, asked, report):
         if not unexplained:
             return
         listed = {entry["id"]: entry for entry in await list_vms(asked)}
-        unexplained = [vm for vm in unexplained if not _has_end(listed[vm.id].get("failover_wait"))]
+        # A surrendered VM is in no list between its kill and the commit that says so.
+        shown = {vm: listed.get(vm.id, {"why": "the VM is not listed"}) for vm in unexplained}
+        unexplained = [vm for vm in unexplained if not _has_end(shown[vm].get("failover_wait"))]
         await trio.sleep(RETRY_SECONDS if unexplained else 0)
         unexplained = [vm for vm in unexplained if liveness.long_wait(vm)]
     for vm in unexplained:
         what = f"{vm.name} waits for {liveness.long_wait(vm)}, but {asked} shows no wait"
-        report("hidden wait", f"{what}, only: {listed[vm.id]['why']}")
+        report("hidden wait", f"{what}, only: {shown[vm]['why']}")
 
 
 def _has_end(wait):
