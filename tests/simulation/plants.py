@@ -8,15 +8,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+import trio
+
+from novacron.api.operations import remote_vms
 from novacron.cluster.fence import stragglers
 from novacron.cluster.fence.core import HeartbeatMonitor
 from novacron.cluster.fence.heartbeat import Heartbeat
-from novacron.orchestration.availability.failover import recovery
+from novacron.orchestration.availability.failover import recovery, takeovers
 from novacron.orchestration.fence import hosted, wiring
 from novacron.orchestration.fence.migrations import MigrationFence
 from novacron.orchestration.fence.start_order import StartOrder
 from novacron.orchestration.host.claim_rules import keeps_failover, yields_to_failover
 from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.vms.shared_volumes import SharedVolumes
 from tests.model.cluster import plants as of_model
 from tests.model.plants import _nothing, _replace
@@ -122,6 +126,62 @@ def confirmation_ends_no_wait():
     _replace(recovery, "judge_lease", ignoring)
 
 
+def _change_list(change):
+    listed = remote_vms.list_remote_vms
+    _replace(remote_vms, "list_remote_vms", lambda *arguments: change(listed(*arguments)))
+
+
+def list_hides_waits():
+    """The list of all VMs drops the wait of a lost VM, as it did once its node had reported it."""
+    _change_list(lambda vms: [{**vm, "failover_wait": None} for vm in vms])
+
+
+def list_omits_a_vm():
+    """The list of all VMs lacks one of another node."""
+    _change_list(lambda vms: vms[1:])
+
+
+def failover_forgets_snapshots():
+    """The node that takes a VM over registers it without its snapshots."""
+
+    def without_any(described):
+        vm = described.machine
+        for snapshot in vm.snapshots:
+            vm = takeovers.without_snapshot(vm, snapshot.id)
+        return described.model_copy(update={"machine": vm})
+
+    _replace(takeovers, "_without_temporary_snapshots", without_any)
+
+
+def stop_leaves_qemu():
+    """A stop succeeds although the VM runs on, as a forced one did after a fail-over."""
+    _replace(VmPower, "stop", lambda *arguments, **options: _nothing())
+
+
+def recovery_starts_nothing():
+    """``vm recover`` succeeds, but leaves the VM down."""
+    run = recovery.VmRecovery._run_recover_task
+
+    async def without_start(self, context, arguments):
+        await run(self, context, arguments.model_copy(update={"start": False}))
+
+    _replace(recovery.VmRecovery, "_run_recover_task", without_start)
+
+
+def snapshot_hangs():
+    """A snapshot never ends."""
+
+    async def hang(self, vm):
+        await trio.sleep_forever()
+
+    _replace(SharedVolumes, "publish", hang)
+
+
+def snapshot_raises():
+    """A snapshot meets an exception that nothing expects."""
+    _replace(SharedVolumes, "publish", None)
+
+
 PLANTS = {
     plant.put.__name__: plant
     for plant in (
@@ -145,5 +205,12 @@ PLANTS = {
         Plant(stalls_restart_the_lease, ("liveness",), ("slow_voters",)),
         Plant(long_lease_after_restart, ("liveness",), ("stop_node",)),
         Plant(confirmation_ends_no_wait, ("confirmation",), ("stop_node",)),
+        Plant(list_hides_waits, ("hidden wait",), ("stop_node",)),
+        Plant(list_omits_a_vm, ("lists",), ("power_cut",)),
+        Plant(failover_forgets_snapshots, ("lost snapshot",), ("power_cut", "snapshot")),
+        Plant(stop_leaves_qemu, ("recovery",), ("jump_clock", "stop")),
+        Plant(recovery_starts_nothing, ("confirmation",), ("power_cut",)),
+        Plant(snapshot_hangs, ("hung task",), ("jump_clock", "snapshot")),
+        Plant(snapshot_raises, ("exception",), ("jump_clock", "snapshot")),
     )
 }
