@@ -20,6 +20,7 @@ class TaskEntry:
         "cancel_error",
         "cancel_requested",
         "changed",
+        "is_cut_off",
         "pace",
         "progress",
         "published_at",
@@ -43,9 +44,15 @@ class TaskEntry:
         self.cancel_requested = False
         self.cancel_error: dict[str, str] | None = None
         """Why the node itself has cancelled the task."""
+        self.is_cut_off = False
+        """Whether the node's stop has ended its handler, which leaves the rest to the next start."""
         self.rollback_lock = trio.Lock()
         self.retrying_rollback = False
         """Whether the finished task holds its resources again to retry its rollback."""
+
+    def wake_waiters(self) -> None:
+        self.changed.set()
+        self.changed = trio.Event()
 
     @classmethod
     def restored(cls, task: Task) -> TaskEntry:

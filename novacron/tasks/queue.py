@@ -243,8 +243,17 @@ class Tasks(TaskTable):
         entry.cancel_requested = True
         if entry.scope is not None:
             entry.scope.cancel()
-            await self.wait_ended(entry.task.id)
-        else:
+        while entry.scope is not None and entry.task.state not in ENDED:
+            await entry.changed.wait()
+        if entry.is_cut_off and entry.task.state == "running":
+            # If it ended here, the next start would drop its undo steps instead of running them.
+            await trio.lowlevel.checkpoint_if_cancelled()
+            raise VmConflictError(
+                f"cannot cancel task {entry.task.id[:8]}",
+                why="the node is stopping",
+                remedy="start the node again, which rolls the task back",
+            )
+        if entry.task.state not in ENDED:
             with trio.CancelScope(shield=True):
                 await self._mark_task_ended(entry, "cancelled", ())
             # It may have blocked later tasks from the resources that it was waiting for.
@@ -291,17 +300,20 @@ class Tasks(TaskTable):
             needed.update(task.holds)
 
     async def _run_task_with_retries(self, entry: TaskEntry) -> None:
+        is_saved = True
         try:
             while entry.task.state not in ENDED and self._nursery is not None:
                 await self._run_one_attempt(entry)
         except DatabaseError as exc:
+            is_saved = False
             # The records cannot be written: the node rolls the task back at its next start.
             log.error("cannot save task %s: %s", entry.task.id, exc)
         finally:
             if not entry.task.overtakes:
                 self._running -= entry.task.traits.takes_slot
                 self._held.difference_update(entry.task.holds)
-            entry.scope = None
+            entry.scope, entry.is_cut_off = None, is_saved and entry.task.state not in ENDED
+            entry.wake_waiters()
         # Not in `finally`: when the node stops, each task would be cancelled and start the next.
         self._start_waiting_tasks()
 

@@ -221,7 +221,6 @@ class TaskTable:
 
     def _publish_task_event(self, entry: TaskEntry) -> None:
         entry.version += 1
-        entry.changed.set()
-        entry.changed = trio.Event()
+        entry.wake_waiters()
         task = entry.task
         self.events.publish_task(task)

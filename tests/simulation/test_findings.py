@@ -80,3 +80,22 @@ def test_a_node_that_has_listed_a_vm_before_shows_its_wait():
         return listed.get("failover_wait", {}).get("kind")
 
     assert simulate(scenario, seed=1) == "planned_stop"
+
+
+def test_a_node_stops_promptly_while_a_drain_migrates_its_vms():
+    async def scenario(world):
+        host = world.hosts[0]
+        vm = await protected_vm(world, host)
+        boot = host.boot
+        world.strike(boot.request_stop, where=is_in("_transfer_vm"))
+        await call(host, "node.drain")
+        await boot.process.wait_ended()
+        await host.start_node()
+        await trio.sleep(30)
+        return (
+            boot.exit_code,
+            len(facts.qemus_of(world, vm.id)),
+            len(facts.guest_hosts(world, vm.id)),
+        )
+
+    assert simulate(scenario, seed=1) == (0, 1, 1)

@@ -1,5 +1,6 @@
 """A task that waits for another one passes on its progress, and takes it along when cancelled."""
 
+import pytest
 import trio
 
 from novacron.tasks.children import run_child
@@ -54,3 +55,41 @@ async def test_a_stop_of_the_node_does_not_cancel_the_child_of_a_named_parent(tm
         await until(lambda: tasks.view(parent.id)["progress"]["text"] == "copying")
     async with tasks_on(tmp_path) as tasks:
         assert [one["error"]["code"] for one in tasks.list()] == ["task.cut_off"] * 2
+
+
+@pytest.mark.parametrize("is_child_first", [False, True])
+async def test_a_child_that_stops_with_its_node_is_rolled_back_at_the_next_start(
+    tmp_path, is_child_first
+):
+    """Its parent cancels it meanwhile, which must neither hang nor end it without a rollback."""
+    is_copying = trio.Event()
+
+    async def wait_for(condition):
+        with trio.CancelScope(shield=True):
+            await until(condition)
+
+    async def copy(context):
+        is_copying.set()
+        try:
+            await trio.sleep_forever()
+        finally:
+            if not is_child_first:
+                await wait_for(lambda: context.cancelled)
+
+    async def run_parent(context, arguments):
+        child = await tasks.enqueue(Make(name="file"), "child")
+        try:
+            await trio.sleep_forever()
+        finally:
+            if is_child_first:
+                await wait_for(lambda: tasks._entries[child.id].scope is None)
+            await run_child(tasks, child)
+
+    async with tasks_on(tmp_path) as tasks:
+        handle(tasks, making(tmp_path, copy))
+        tasks.register(Parent, run_parent)
+        await tasks.enqueue(Parent(), "parent")
+        await is_copying.wait()
+    async with tasks_on(tmp_path) as tasks:
+        assert [one["error"]["code"] for one in tasks.list()] == ["task.cut_off"] * 2
+        assert not (tmp_path / "file").exists()
