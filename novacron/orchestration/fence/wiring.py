@@ -178,7 +178,9 @@ class FenceServices(FeatureServices):
                 self.fence.deadline(id, task.subject)
                 # Without QEMU, qemu-img would change the volumes, and nothing fences that.
                 is_unfenced = vm and shares_volumes(vm) and not self._host.power.state(id).has_qemu
-                if is_unfenced or not keeps_failover(task.kind, vm):
+                # Until its release, a takeover would use a spec to which no task publishes.
+                is_switched_off = vm and vm.on_node_loss != "restart"
+                if is_unfenced or is_switched_off or not keeps_failover(task.kind, vm):
                     await self.fence.withdraw(id, task.subject, task.id)
 
     def _runs_other_rollback(self, task: Task, id: VmId) -> bool:

@@ -415,17 +415,22 @@ class Snapshots:
         current = [_volumes_of(vm, one) for one in vm.snapshots if one.id == snapshot_id]
         discarded = list(current[0] if current else discarded)
         await self._inventory.modify(vm.id, partial(_discarding, snapshot_id))
-        await self._shared.publish(vm)  # Or a fail-over would bring the snapshot back.
+        is_published = False
         try:
+            await self._shared.publish(vm)  # Or a fail-over would bring the snapshot back.
+            is_published = True
             await self._delete_files(vm, vm.pool, files)
             if postponed := await self._overlays.consolidate(vm.id, discarded, context):
                 result["warning"] = f"the snapshot's space will be freed later: {postponed}"
         except VmError as exc:
+            if not is_published:
+                raise
             log.warning("cannot merge disk overlays now: %s", exc, extra={"vm": vm.name})
             result["warning"] = f"the snapshot's space is not freed yet: {exc}"
             await self._restores.clean_up_later(vm, discarded, files)
         except trio.Cancelled:
-            if context.cancelled:
+            # A takeover cancels with an error, and its node may still have the snapshot.
+            if context.cancelled and (is_published or not context.cancel_error):
                 with trio.CancelScope(shield=True):
                     await self._restores.clean_up_later(vm, discarded, files)
                     late = "the snapshot was deleted before the cancellation; a new task frees its space"

@@ -25,7 +25,7 @@ from novacron.record import Record
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.qemu import local_processes
+from novacron.vm.qemu import local_processes, volume_switch
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
 from novacron.vm.storage.backup_chains import restoring_disks
@@ -197,6 +197,8 @@ async def _press_power_button(guest: Guest, *, may_resume: bool) -> str:
     if status != "running":
         if not may_resume:
             return "the VM is paused and has no record, so it may be running on another node"
+        if volume_switch.is_under_way(guest.directory):
+            return volume_switch.REASON
         # A migration or snapshot interrupted by the node's stop blocks the guest from resuming.
         await guest.execute("migrate_cancel")
         guest.must_stay_paused = False

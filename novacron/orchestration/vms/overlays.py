@@ -29,12 +29,20 @@ from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmUnre
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import overlays
 from novacron.vm.live.overlays import OverlaySwitch
+from novacron.vm.qemu import volume_switch
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pool import PoolUnavailableError
-from novacron.vm.storage.volumes import Volume, new_name, other_files, owned_pools, volumes_of
+from novacron.vm.storage.volumes import (
+    COMMIT_MARK_SUFFIX,
+    Volume,
+    new_name,
+    other_files,
+    owned_pools,
+    volumes_of,
+)
 
 log = logging.getLogger("novacron.vms")
 
@@ -127,6 +135,7 @@ class Overlays:
                 written = [disk.file for disk in disks if disk.pool == pool]
                 owner = await self._owner(id, pool, guest)
                 await driver_for(self._pools, pool).reconcile(id, owner, written)
+            await volume_switch.end(guest.directory)
             await overlays.recover_guest(guest)
         except VmUnresponsiveError:
             if not await _wait_for_qemu_exit(guest):
@@ -326,7 +335,8 @@ class Overlays:
         leftovers = {one for one in own_leftovers(vm) if one.pool in pools}
         volumes = {one for one in leftovers if one.name.endswith(".qcow2")}
         for pool, name in sorted(leftovers - volumes):
-            if name not in other_files(vm, pool):
+            # A mark goes only after its overlay.
+            if name not in other_files(vm, pool) and not name.endswith(COMMIT_MARK_SUFFIX):
                 await driver_for(self._pools, pool).delete(name)
         return volumes
 
@@ -343,27 +353,43 @@ class Overlays:
         return list(self._retries)
 
     async def _retry_merge_when_due(self, id: VmId) -> float | None:
-        if (retry := self._retries.get(id)) and retry.due <= trio.current_time():
+        retry = self._retries.get(id)
+        if retry and (retry.due <= trio.current_time() or self._is_left_paused(id)):
             await self._retry_postponed_merge(id, retry)
         if (retry := self._retries.get(id)) is None:
             return None
         # One that is due already waits for a task, an export or a pool.
         left = retry.due - trio.current_time()
-        return left if left > 0 else FIRST_RETRY_SECONDS
+        return left if left > 0 and not self._is_left_paused(id) else FIRST_RETRY_SECONDS
+
+    def _is_left_paused(self, id: VmId) -> bool:
+        """Return whether the guest cannot run until a merge has continued."""
+        guest = self._power.state(id).guest
+        return guest is not None and volume_switch.is_under_way(guest.directory)
 
     async def _retry_postponed_merge(self, id: VmId, retry: _Retry) -> None:
         vm = self._inventory.vms.get(id)
         if vm is None:
             self._retries.pop(id, None)
             return
-        if self._power.claims.must_wait(Use.MERGE, vm) or self._awaits_fence(vm):
+        # A paused guest waits for no reader: the task resumes it, and postpones the rest.
+        is_paused = self._is_left_paused(id)
+        must_wait = (
+            self._tasks.busy(id) if is_paused else self._power.claims.must_wait(Use.MERGE, vm)
+        )
+        if must_wait or self._awaits_fence(vm):
             return
         if self._pools.absence_error({one.pool for one in volumes_of(vm)} - self._pools.given_up):
             return
         # In case the task is refused before it runs.
         self._retries[id] = retry._replace(due=trio.current_time() + MAX_RETRY_SECONDS)
         try:
-            if retry.discarded or vm.leftovers or await self._has_unmerged_overlays(vm):
+            if (
+                is_paused
+                or retry.discarded
+                or vm.leftovers
+                or await self._has_unmerged_overlays(vm)
+            ):
                 await self.merge_later(vm, ())
             else:
                 self._retries.pop(id, None)
@@ -419,8 +445,10 @@ class _VolumeOwner:
     async def rename(self, old: str, new: str) -> None:
         """Rename a volume in the VM's record, and publish that."""
         volume = Volume(self._pool, old)
+        # An LVM pool has the mark only on this host, and a recovery on another one needs it.
+        files = [volume, Volume(self._pool, old + COMMIT_MARK_SUFFIX)]
         await self._inventory.modify(
-            self._vm.id, lambda vm: with_leftovers(_with_volume_renamed(vm, volume, new), [volume])
+            self._vm.id, lambda vm: with_leftovers(_with_volume_renamed(vm, volume, new), files)
         )
         await self.confirm()
 
@@ -432,7 +460,7 @@ class _VolumeOwner:
 
     def paused(self) -> contextlib.AbstractAsyncContextManager[None]:
         assert self.guest is not None
-        return overlays.paused(self.guest)
+        return overlays.paused_for_merge(self.guest)
 
 
 def _with_disk_files_replaced(hardware: HardwareOrVm, names: Mapping[Volume, str]) -> HardwareOrVm:

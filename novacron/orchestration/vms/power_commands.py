@@ -163,8 +163,6 @@ class VmPowerCommands:
                 remedy="wait for the migration: novacron task list",
             )
         self._disk_guard.check_may_resume(vm)
-        if vm.leftovers:  # An interrupted merge may have paused the guest on another volume.
-            await self._power.fence.publish(vm)
         await self._stalled.resume(vm, guest)
 
     async def _enqueue_power_task(

@@ -95,7 +95,9 @@ class SharedVolumes:
 
     async def confirm_read(self, vm: Vm) -> None:
         """Raise VmError if another node may have changed the volumes of *vm* while they were read."""
-        await self._fence.check_volumes_were_ours(vm)
+        # Its fail-over may have been switched on or off since.
+        for record in (vm, self._inventory.vms.get(vm.id, vm)):
+            await self._fence.check_volumes_were_ours(record)
         await self._fence.confirm_owner(vm.id)
         check_same_stay(self._inventory.vms.get(vm.id), vm)
 

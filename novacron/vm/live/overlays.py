@@ -15,6 +15,7 @@ from novacron.component import JsonObject
 from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.vm.errors import VmError
+from novacron.vm.qemu import volume_switch
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage import block_nodes
 from novacron.vm.storage.driver import PoolDriver
@@ -69,6 +70,8 @@ async def recover_guest(guest: Guest, *, on_resume: JsonObject | None = None) ->
     # QEMU reports the migration's end a moment before it accepts `cont`.
     while (status := (await guest.execute("query-status"))["status"]) == "finish-migrate":  # noqa: ASYNC110
         await trio.sleep(POLL_SECONDS / 25)
+    if volume_switch.is_under_way(guest.directory):
+        return  # The merge's retry resumes it.
     if await trio.Path(guest.directory / PAUSE_MARKER).exists():
         await resume_marked(guest, on_resume)
     elif status == "postmigrate":
@@ -90,6 +93,15 @@ async def paused(guest: Guest) -> AsyncIterator[None]:
     yield
     if held:
         await recover_guest(guest)
+
+
+@contextlib.asynccontextmanager
+async def paused_for_merge(guest: Guest) -> AsyncIterator[None]:
+    """Like :func:`paused`, but nothing resumes the guest until ``volume_switch.end``."""
+    await volume_switch.begin(guest.directory)
+    async with paused(guest):
+        yield
+        await volume_switch.end(guest.directory)
 
 
 async def switch_overlays(guest: Guest, switches: Sequence[OverlaySwitch]) -> None:

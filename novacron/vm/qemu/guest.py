@@ -18,7 +18,7 @@ from novacron.pacing import clock, stalls
 from novacron.pacing.retry import backoff_delay
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
-from novacron.vm.qemu import passed_devices
+from novacron.vm.qemu import passed_devices, volume_switch
 from novacron.vm.qemu.activity import wait_while_active
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import AGENT, MONITOR, identity_label
@@ -506,6 +506,7 @@ class Guest:
                     why="without KVM, a VM with hot-plugged memory stays paused while that is copied",
                     remedy="wait for the migration or snapshot, or cancel it: novacron task list",
                 )
+            await volume_switch.wait_ended(self.directory, self.name)
             await self.execute("cont")
             self.paused_for_space = ""
             # From QEMU 9.0 on, a guest can be paused while it is suspended.

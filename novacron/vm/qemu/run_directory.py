@@ -13,6 +13,7 @@ from novacron.vm.qemu import (
     loopback_guard,
     passed_files,
     run_records,
+    volume_switch,
 )
 from novacron.vm.storage.backup_chains import is_served_socket
 
@@ -32,6 +33,7 @@ def prepare_run_directory(directory: Path) -> None:
     for name in (
         freeze.MARKER,
         loopback_guard.MARKER,
+        volume_switch.MARKER,
         MIGRATED_HISTORY_FILE,
         START_MARKER,
         HARDWARE_FILE,  # Earlier releases kept these two here.

@@ -17,6 +17,9 @@ from novacron.vm.storage.images.formats import MAX_DISK_BYTES
 
 EMPTY_VOLUME_BYTES = MIB
 INDEX_SUFFIX = ".index"  # of an image's page index
+COMMIT_MARK_SUFFIX = (
+    ".merged"  # so that a committed, unrecorded overlay is deleted even after a crash
+)
 
 
 class Volume(Record):

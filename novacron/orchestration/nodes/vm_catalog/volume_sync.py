@@ -14,7 +14,7 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.volumes import Volume, owned_pools, volumes_of
+from novacron.vm.storage.volumes import COMMIT_MARK_SUFFIX, Volume, owned_pools, volumes_of
 
 Tree = dict[str, str]
 """Each volume of a VM in one pool, with its backing volume."""
@@ -30,7 +30,8 @@ async def sync_with_volumes(pools: Pools, vm: Vm) -> tuple[Vm, list[str]]:
     named, notes, disks = volumes_of(vm), [], []
     for pool, tree in trees.items():
         # Since its commit the guest has written to the volume below, which it would hide.
-        for name in await driver_for(pools, pool).committed_overlays(vm.id):
+        listed = {name for name in tree if (pool, name + COMMIT_MARK_SUFFIX) in vm.leftovers}
+        for name in listed | await driver_for(pools, pool).committed_overlays(vm.id):
             if name in _top_overlays(tree) and Volume(pool, name) not in named:
                 del tree[name]
     for disk in vm.disks:

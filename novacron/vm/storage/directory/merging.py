@@ -43,9 +43,8 @@ from novacron.vm.storage.driver import VolumeOwner
 from novacron.vm.storage.pool import Pool, sync
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.qemu_img import Progress
-from novacron.vm.storage.volumes import overlays_of, plan_deletions
+from novacron.vm.storage.volumes import COMMIT_MARK_SUFFIX, overlays_of, plan_deletions
 
-MARKER_SUFFIX = ".merged"  # so that a committed, unrecorded overlay is deleted even after a crash
 CHEAP_STREAM_BYTES = 256 * MIB
 """A live commit renames a snapshot's volume, which is not worth it to save copying this much."""
 WALK_RATIO = 256
@@ -74,8 +73,8 @@ def plan_merges(tree: Mapping[str, str], needed: Collection[str]) -> list[Merge]
 
 def marked_overlays(pool: Pool, directory: str) -> set[str]:
     """Return the overlays that are marked as committed. Blocks."""
-    markers = pool.path_of(directory).glob(f"*{MARKER_SUFFIX}")
-    return {f"{directory}/{path.name.removesuffix(MARKER_SUFFIX)}" for path in markers}
+    markers = pool.path_of(directory).glob(f"*{COMMIT_MARK_SUFFIX}")
+    return {f"{directory}/{path.name.removesuffix(COMMIT_MARK_SUFFIX)}" for path in markers}
 
 
 class OverlayMerger:
@@ -191,7 +190,7 @@ class OverlayMerger:
         for name in deletions:
             del self._tree[name]
         for name in committed:
-            await files.remove_pool_file(self._pool, name + MARKER_SUFFIX)
+            await files.remove_pool_file(self._pool, name + COMMIT_MARK_SUFFIX)
 
     async def _check_unused(self, name: str) -> None:
         """Raise VmConflictError if a QEMU has the overlay open; the records may be stale."""
@@ -446,7 +445,7 @@ class OverlayMerger:
             """Create the marker file that says an overlay was committed and can be deleted."""
             # Without a marker, as in a pool with no inode left, a crash only leaves an orphan.
             with contextlib.suppress(OSError):
-                self._pool.path_of(merge.upper + MARKER_SUFFIX).touch()
+                self._pool.path_of(merge.upper + COMMIT_MARK_SUFFIX).touch()
                 fsync_directory(self._pool.path_of(self._directory))
 
         await self._owner.confirm()

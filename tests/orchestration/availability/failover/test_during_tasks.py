@@ -6,8 +6,9 @@ Its former node is either dead and later rolls the task back, or frozen and late
 from __future__ import annotations
 
 import json
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from itertools import count
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -16,6 +17,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.fence.hosted import LEFTOVERS_LABEL
 from novacron.orchestration.frame.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.host import power
+from novacron.orchestration.nodes.vm_catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.storage.ceph.requests import AddPool
 from novacron.orchestration.storage.requests import (
     CloneVm,
@@ -23,11 +25,15 @@ from novacron.orchestration.storage.requests import (
     RestoreSnapshot,
     TakeSnapshot,
 )
-from novacron.orchestration.vms import overlays
+from novacron.orchestration.vms import host_shutdown, overlays
 from novacron.tasks import queue
 from novacron.tasks.record import check_done
 from novacron.vm.archive.members import CHECKSUMS_MEMBER
-from novacron.vm.storage import qemu_img
+from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.qemu import volume_switch
+from novacron.vm.storage import block_jobs, qemu_img
+from novacron.vm.storage.directory.driver import DirectoryDriver
+from novacron.vm.storage.directory.merging import OverlayMerger
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.volumes import other_files, volumes_of
 from tests.orchestration.availability.failover.lost_hosts import Stall, Voters, take_over
@@ -325,3 +331,124 @@ async def test_a_merge_without_qemu_suspends_failover_until_its_task_ends(
         await run(a, a.snapshots.delete, DeleteSnapshot(vm="db", snapshot="middle"))
         assert seen == [(False, True)]
         assert not a.hosted.is_busy(vm.id)
+
+
+@contextmanager
+def losing_the_quorum_after(voters, owner, name):
+    untouched = getattr(owner, name)
+
+    async def step(*arguments, **options):
+        await untouched(*arguments, **options)
+        voters.is_lost = True
+
+    with patch.object(owner, name, step):
+        yield
+
+
+async def is_running(guest):
+    return (await guest.execute("query-status"))["running"]
+
+
+async def test_nothing_resumes_a_guest_whose_merge_is_not_published(hosts, tmp_path, monkeypatch):
+    monkeypatch.setattr(volume_switch, "WAIT_SECONDS", 0)
+    async with sharing_a_directory(hosts, tmp_path) as (a, _):
+        voters, vm = Voters(a), await create_db(a, "team")
+        await run(a, a.snapshots.create, TakeSnapshot(vm="db", name="s", memory=False))
+        await wait_tidy(a)
+        await voters.claim(vm)
+        guest = a.power.state(vm.id).guest
+        with losing_the_quorum_after(voters, block_jobs, "finalize"):
+            await run(a, a.snapshots.delete, DeleteSnapshot(vm="db", snapshot="s"))
+        assert not await is_running(guest)
+        for resume in (guest.resume, guest.request_shutdown):
+            with pytest.raises(VmConflictError, match="merge"):
+                await resume()
+        assert "merge" in await host_shutdown.request_shutdown(guest, vm, 600)
+        assert not await is_running(guest)
+        voters.is_lost = False
+        await wait_tidy(a)
+        assert await is_running(guest)
+        await guest.pause()
+        await guest.resume()
+
+
+async def test_a_guest_that_a_merge_has_left_paused_waits_for_no_backup_and_no_back_off(
+    hosts, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(overlays, "backoff_delay", lambda *_: 3600.0)
+    async with sharing_a_directory(hosts, tmp_path) as (a, _):
+        voters, vm = Voters(a), await create_db(a, "team")
+        await voters.claim(vm)
+        guest = a.power.state(vm.id).guest
+        async with a.temporary_snapshots.reading(vm, "backup-1"):
+            await a.temporary_snapshots.create(vm, "backup-1", "")
+            with losing_the_quorum_after(voters, block_jobs, "finalize"):
+                await RoundSnapshot().run(a)
+            assert not await is_running(guest)
+            voters.is_lost = False
+            await until(lambda: guest.state == "running", "the guest")
+
+
+async def test_a_task_releases_a_vm_whose_failover_has_just_been_switched_off(hosts, tmp_path):
+    async with sharing_a_directory(hosts, tmp_path) as (a, _):
+        voters, vm = Voters(a), await create_db(a, "team")
+        await voters.claim(vm)
+        await a.inventory.update(vm.id, on_node_loss="wait")
+        await run(a, a.snapshots.create, TakeSnapshot(vm="db", name="s", memory=False))
+        assert vm.id not in voters.specs
+
+
+async def test_an_export_needs_the_lease_of_a_vm_that_has_got_failover_meanwhile(
+    hosts, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("novacron.orchestration.host.fence.SETTLE_SECONDS", 0)
+    async with sharing_a_directory(hosts, tmp_path) as (a, _):
+        voters, vm = Voters(a), await create_db(a, "team")
+        await voters.claim(vm)
+        voters.is_lost = True
+        with pytest.raises(VmUnavailableError):
+            await a.overlays.shared.confirm_read(vm.model_copy(update={"on_node_loss": "wait"}))
+
+
+async def test_a_recovery_passes_over_a_committed_overlay_whose_mark_it_cannot_see(
+    hosts, tmp_path, monkeypatch
+):
+    """As in an LVM pool, where the mark is on the lost host."""
+
+    async def no_marks(driver, vm_id):
+        return set()
+
+    async with sharing_a_directory(hosts, tmp_path) as (a, b):
+        voters, vm = Voters(a), await create_db(a, "team")
+        await run(a, a.snapshots.create, TakeSnapshot(vm="db", name="s", memory=False))
+        await wait_tidy(a)
+        await voters.claim(vm)
+        with losing_the_quorum_after(voters, OverlayMerger, "_commit_active"):
+            await run(a, a.snapshots.delete, DeleteSnapshot(vm="db", snapshot="s"))
+        record = a.inventory.get(vm.id)
+        assert len(await driver_for(b.pools, "team").list_vm_volumes(vm.id)) == 2
+        monkeypatch.setattr(DirectoryDriver, "committed_overlays", no_marks)
+        recovered, _ = await sync_with_volumes(b.pools, record)
+        assert recovered.disks == record.disks
+
+
+async def test_a_deletion_that_is_cancelled_while_it_publishes_says_that_the_snapshot_is_gone(
+    hosts, tmp_path
+):
+    async with sharing_a_directory(hosts, tmp_path) as (a, _):
+        voters, vm = Voters(a), await create_db(a, "team")
+        await run(a, a.snapshots.create, TakeSnapshot(vm="db", name="s", memory=False))
+        await wait_tidy(a)
+        await voters.claim(vm)
+        is_asked = trio.Event()
+
+        async def hang_once(id, spec):
+            del voters.commit
+            is_asked.set()
+            await trio.sleep_forever()
+
+        voters.commit = hang_once
+        task = await a.snapshots.delete(DeleteSnapshot(vm="db", snapshot="s"), "test")
+        await is_asked.wait()
+        assert ((await a.tasks.cancel(task.id))["state"], snapshot_names(a)) == ("done", [])
+        await wait_tidy(a)
