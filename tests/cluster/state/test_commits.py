@@ -161,26 +161,6 @@ async def test_a_permanent_refusal_reaches_every_caller_in_the_batch(state: Embe
             nursery.start_soon(refused, f"k{number}")
 
 
-@pytest.mark.parametrize("endpoint", ["silent", "missing"])
-async def test_a_commit_whose_batch_others_still_send_is_not_reported_as_unapplied(
-    state: EmbeddedState, endpoint: str
-) -> None:
-    line = Faulty(state, random.Random(0))
-    line._chance.choice = lambda kinds: "well"  # type: ignore[assignment, method-assign]
-    line.open = trio.Event()
-    store = StateClient("a", lambda: [line] if endpoint == "silent" or line.open.is_set() else [])
-
-    async def give_up() -> None:
-        with pytest.raises(StateUnknownError):
-            await store.put("hasty", b"", within=0.2)
-        line.open.set()
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(partial(store.put, "patient", b"", within=DEADLINE))
-        nursery.start_soon(give_up)
-    assert await store.get("hasty") is not None
-
-
 class Gated:
     """An endpoint that applies each batch when it is open, and remembers the values."""
 
@@ -194,6 +174,24 @@ class Gated:
         await self.open.wait()
         self.applied += [one.changes[0].value for one in commits]  # type: ignore[union-attr]
         return Outcome(Revision(1, len(self.applied)), (True,) * len(commits))
+
+
+@pytest.mark.parametrize("endpoint", ["silent", "missing"])
+async def test_a_commit_whose_batch_others_still_send_is_not_reported_as_unapplied(
+    autojump_clock: trio.testing.MockClock, endpoint: str
+) -> None:
+    voter = Gated()
+    store = StateClient("a", lambda: [voter] if endpoint == "silent" or voter.open.is_set() else [])
+
+    async def give_up() -> None:
+        with pytest.raises(StateUnknownError):
+            await store.put("hasty", b"hasty", within=0.2)
+        voter.open.set()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(partial(store.put, "patient", b"patient", within=DEADLINE))
+        nursery.start_soon(give_up)
+    assert b"hasty" in voter.applied
 
 
 async def errors_of_puts(store: StateClient, seconds: Sequence[float]) -> dict[bytes, StateError]:
