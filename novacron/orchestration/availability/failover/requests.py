@@ -13,7 +13,7 @@ class RecoverVm(Request):
     )
     node_is_off: bool = Field(
         False,
-        description="Asserts that the VM's host is powered off, not only its node stopped. It ends the waits for that node, but no lock-out by a pool. Not needed after the node was removed.",
+        description="Asserts that the VM's host is powered off, not only its node stopped. It ends the waits for that node, but no lock-out by a pool. After the node was removed, only the lease of a planned stop needs it.",
     )
     start: bool = Field(True, description="Start the recovered VM if it was running.")
     forget: bool = Field(

@@ -253,7 +253,8 @@ class StrandedVms:
             elif wait.why and not (wait.cause or wait.long_lease_end):
                 waiting = wait.why
             else:
-                waiting = f"{wait.why}; {self._recovery_advice(record)}"
+                advice = self._recovery_advice(record, has_lease=bool(wait.long_lease_end))
+                waiting = f"{wait.why}; {advice}"
             vm["why"] = f"{record.node_name} {self._why_node_lacks_vm(record)}; {waiting}"
             vm["stranded"] = True
             if not record.obstacle and (shown := self._shown_wait(record, wait)):
@@ -413,14 +414,15 @@ class StrandedVms:
         why = f"after a clean stop, the VM fails over in about {left}, unless its node returns"
         return _Wait(why, shown=timed_wait("planned_stop", lease.seconds_left))
 
-    def _recovery_advice(self, record: VmRecord) -> str:
+    def _recovery_advice(self, record: VmRecord, *, has_lease: bool = False) -> str:
         if record.obstacle and record.missing:
             return f"import a backup, and remove this entry: novacron vm recover {record.name} --forget"
         if record.obstacle:
             return f"bring {record.node_name} back; no other node can run the VM: {record.obstacle}"
         target = (record.replicated and self._catalog.name_of(record.holder)) or "NODE"
         command = f"novacron vm recover {record.name} --on {target}"
-        if record.missing or self._catalog.is_removed(record.node):
+        # A removal does not end the long lease, under which the VM may still run.
+        if not has_lease and (record.missing or self._catalog.is_removed(record.node)):
             return f"recover the VM: {command}"
         return f"if {record.node_name} is off: {command} --node-is-off"
 

@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 import trio
 
+from novacron.cluster.fence.heartbeat import LeaseWait
 from novacron.orchestration.availability.failover.forecast import FailoverOutcome
 from novacron.orchestration.availability.failover.stranded import (
     FORECAST_REUSE_SECONDS,
@@ -65,3 +66,12 @@ async def test_a_vm_that_another_node_is_taking_waits_for_the_lock_out_by_its_st
     stranded._fence.engine.detector.lease_wait.return_value = None
     [listed] = await stranded.list([])
     assert listed.get("failover_wait", {}).get("kind") == kind
+
+
+async def test_the_advice_for_a_removed_node_overrules_the_lease_of_its_planned_stop() -> None:
+    stranded: Any = with_forecast(mock.AsyncMock())
+    stranded._catalog.is_removed.return_value = True
+    stranded._fence.engine.detector.failed_nodes = set
+    stranded._fence.engine.detector.lease_wait.return_value = LeaseWait(500, is_long=True)
+    [listed] = await stranded.list([])
+    assert listed["why"].endswith("--node-is-off")
