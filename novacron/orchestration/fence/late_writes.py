@@ -112,9 +112,9 @@ class LateWrites:
         """Return the id of the node whose being off would end the VM's wait for a watchdog."""
         return self._awaited_hosts.get(id, "")
 
-    def confirm_off(self, id: VmId) -> None:
-        """Take an operator's word that the :meth:`awaited_host` is off. Its locks still count."""
-        if id in self._awaited_hosts:
+    def confirm_off(self, id: VmId, node: str) -> None:
+        """Take an operator's word that the host of *node* is off. Its locks still count."""
+        if self._awaited_hosts.get(id) == node:
             self._confirmed_off.add(id)
 
     def _exposed_vm(self, id: VmId) -> Vm | None:

@@ -261,8 +261,8 @@ def test_an_operator_overrules_the_long_lease_of_a_silent_node_until_its_next_he
         lease = await judge_as_off(world, stopped)
         assert not lease.has_frozen
         assert not stopped.failover.has_lease()
-        for off_node in ("", asked.id):
-            with pytest.raises(VmConflictError, match="still holds its lease"):
+        for off_node, why in (("", "still holds its lease"), (asked.id, "has taken the VM over")):
+            with pytest.raises(VmConflictError, match=why):
                 judge_lease(
                     asked.failover.detector, "vm", stopped.id, off_node=off_node, confirmed=True
                 )

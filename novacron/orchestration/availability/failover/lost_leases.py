@@ -51,7 +51,13 @@ def judge_lease(
         return LeaseVerdict(has_frozen=True)
     if owner in detector.unconfirmed_nodes() | detector.awaited_nodes():
         return LeaseVerdict(has_frozen=confirmed)
-    if owner != off_node:
+    if off_node and owner != off_node:
+        raise VmConflictError(
+            f"cannot recover {name} now",
+            why="another node has taken the VM over, and holds its lease",
+            remedy="find that node with `novacron cluster status`; if the VM waits for a watchdog there, repeat this command with that node in --on",
+        )
+    if not off_node:
         raise VmConflictError(
             f"cannot recover {name} now",
             why="the VM has fail-over enabled, and a node still holds its lease",

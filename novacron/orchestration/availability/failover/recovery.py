@@ -166,20 +166,21 @@ class VmRecovery:
     async def submit(self, id: VmId, request: RecoverVm, caller: str) -> Task:
         """Validate a recovery request and queue its task. A refusal changes nothing."""
         vm = self._inventory.vms.get(id)
-        arguments = RecoverTask(id=id, node_is_off=request.node_is_off, start=request.start)
         if vm is not None and not await self._ownership.new_owner_name(id):
             is_to_start = request.node_is_off and request.start and not request.forget
             wait = self._power.state(id).failover_wait
             if not (is_to_start and wait and wait.kind == "watchdog"):
                 raise _node_is_up_error(vm.name, self._own.name, "that node is up")
             await self._end_wait_for_watchdog(vm)
+            # Without the assertion, which would apply to the VM's next host if the task resumed.
             return await self._tasks.enqueue(
-                arguments, vm.name, caller=caller, holds=[id], resumes=True
+                RecoverTask(id=id), vm.name, caller=caller, holds=[id], resumes=True
             )
         if request.forget:
             record, _ = await self._read_catalog_record(id)
             await self._check_nodes_down(id, record, confirmed=request.node_is_off)
             return await self._tasks.enqueue(ForgetTask(id=id), record.name, caller=caller)
+        arguments = RecoverTask(id=id, node_is_off=request.node_is_off, start=request.start)
         plan = await self._plan_recovery(arguments)
         if vm is not None:
             await self._ownership.drop_vm(id)
@@ -207,14 +208,15 @@ class VmRecovery:
 
     async def _plan_recovery(self, arguments: RecoverTask) -> _RecoveryPlan:
         id = arguments.id
-        if arguments.node_is_off:
-            await self._check_not_awaiting_watchdog(id)
-            await self._wait_for_silence(id)
+        # Before the wait: the operator has said nothing of a host that takes the VM meanwhile.
         shared, revision = await self._read_catalog_record(id)
         record = await self._newest_record(id, shared)
         record = record.model_copy(
             update={"missing": shared.missing and shared.node == record.node}
         )
+        if arguments.node_is_off:
+            await self._check_not_taken_over(id)
+            await self._wait_for_silence(id)
         owner = await self._read_failover_owner(id)
         lease = self._judge_lease(record, owner, is_off=arguments.node_is_off)
         former_nodes = await self._check_nodes_down(
@@ -290,21 +292,24 @@ class VmRecovery:
             confirmed=is_off or self._catalog.is_removed(record.node),
         )
 
-    async def _check_not_awaiting_watchdog(self, id: VmId) -> None:
-        """Name the node that has taken the VM over, since only that one can end its wait."""
+    async def _check_not_taken_over(self, id: VmId) -> None:
+        """Name the node that has the VM, since only that one can end its wait for a watchdog."""
         for one in await self._neighbours.query_all():
-            vm = one.vms.get(id) if one.state == "answers" else None
-            if vm and (wait := vm.get("failover_wait")) and wait["kind"] == "watchdog":
+            if one.state != "answers" or not (vm := one.vms.get(id)):
+                continue
+            if (wait := vm.get("failover_wait")) and wait["kind"] == "watchdog":
                 raise VmConflictError(
                     f"cannot recover {vm['name']} on {self._own.name}",
                     why=f"{one.node.name} has taken the VM over, and waits for its former host's watchdog",
                     remedy=f"to end that wait: novacron vm recover {vm['name']} --on {one.node.name} --node-is-off",
                 )
+            raise _node_is_up_error(vm["name"], one.node.name, "that node is up")
 
     async def _end_wait_for_watchdog(self, vm: Vm) -> None:
         """Believe that the host from which this node has taken *vm* is off, unless it shows life."""
+        node = self._late_writes.awaited_host(vm.id)  # The wait may end during the query.
         up = [one for one in await self._neighbours.query_all() if one.state != "silent"]
-        node, detector = self._late_writes.awaited_host(vm.id), self._detector()
+        detector = self._detector()
         is_up = any(one.node.id == node for one in up) or _peers_that_reach(node, up)
         if not node or is_up or detector is None or node not in detector.failed_nodes():
             raise VmConflictError(
@@ -314,7 +319,7 @@ class VmRecovery:
                 else "a host that has given the VM up, or one that had it earlier, may still write to its disks",
                 remedy="wait until the time that `novacron cluster status` shows",
             )
-        self._late_writes.confirm_off(vm.id)
+        self._late_writes.confirm_off(vm.id, node)
 
     async def _check_nodes_down(self, id: VmId, record: VmRecord, *, confirmed: bool) -> list[str]:
         """Return the ids of the VM's former nodes. Raises VmConflictError if one may be up."""
@@ -513,8 +518,8 @@ class VmRecovery:
 
     async def _delete_vm_from_catalog(self, context: TaskContext, arguments: ForgetTask) -> None:
         id = arguments.id
-        await self._wait_for_silence(id)
         record, revision = await self._read_catalog_record(id)
+        await self._wait_for_silence(id)
         owner = await self._read_failover_owner(id)
         lease = self._judge_lease(record, owner, is_off=True)
         await self._check_nodes_down(id, record, confirmed=True)
