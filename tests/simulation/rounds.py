@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import traceback
 from collections import Counter
 from dataclasses import dataclass, field
@@ -73,7 +74,8 @@ class Rounds:
 
     async def run(self):
         serve_forwarded_calls(self._world)
-        await self._workload.create_vms()
+        with self._unless_hung("the creation of the VMs"):
+            await self._workload.create_vms()
         self._restraint = Restraint(self._world, self._workload, self._liveness, self._report)
         self._tick()
         await self._recover()
@@ -142,7 +144,8 @@ class Rounds:
                 self._strike(first)
             else:
                 operator.start_soon(self._operate, operation, first)
-            await first.struck.wait()
+            with self._unless_hung("the operation"):
+                await first.struck.wait()
             async with trio.open_nursery() as nursery:
                 for blow in blows:
                     nursery.start_soon(self._see_through, blow, blows)
@@ -284,8 +287,16 @@ class Rounds:
             for host in world.hosts:
                 host.start_node_soon()  # As systemd does after a kill.
             await trio.sleep(1)
-        await checks.learn_outcomes(world, workload, self._report)
-        await workload.tidy()
+        with self._unless_hung("a command after the recovery"):
+            await checks.learn_outcomes(world, workload, self._report)
+            await workload.tidy()
+
+    @contextlib.contextmanager
+    def _unless_hung(self, what):
+        with trio.move_on_after(RECOVERY_SECONDS):
+            yield
+            return
+        self._report("hung task", f"{what} has not ended, although no fault lasts")
 
 
 @dataclass
