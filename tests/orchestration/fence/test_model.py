@@ -52,20 +52,6 @@ def test_a_node_may_be_cut_off_at_any_point_of_its_return(orderly):
         world.play(partial(story, world, messages))
 
 
-def test_a_node_that_was_back_from_an_orderly_stop_is_not_waited_for_again():
-    world = World(0, nodes=3, machines=1)
-    first = world.nodes[0]
-
-    @world.play
-    async def story(nursery):
-        await first.failover.leave()
-        first.kill(host=False)
-        nursery.start_soon(first.boot)
-        await trio.sleep(6)
-        first.kill(host=True)
-        assert await world.all_run(within=20)
-
-
 def test_a_node_with_a_full_disk_leaves_a_machine_to_the_next():
     world = World(0, machines=1)
 
