@@ -99,3 +99,20 @@ def test_a_node_stops_promptly_while_a_drain_migrates_its_vms():
         )
 
     assert simulate(scenario, seed=1) == (0, 1, 1)
+
+
+def test_a_vm_that_its_migration_keeps_on_a_host_without_its_pool_shows_that_wait():
+    async def scenario(world):
+        source, destination, asked = world.hosts
+        vm = await protected_vm(world, source)
+        await trio.sleep(40)  # A node that has just started waits longer for proof.
+        world.strike(lambda: world.storage.hang("nfs", source.name), where=is_in("switch_over"))
+        await call(source, "vm.migrate", vm=vm.id, to=destination.name)
+        await trio.sleep(50)
+        listed = [one for one in await list_vms(asked) if one["node"] == source.name]
+        return [one.get("failover_wait", {}).get("what") for one in listed]
+
+    def only_nfs(world):
+        world.shared_pools = {"nfs": "locks"}
+
+    assert simulate(scenario, seed=1, prepare=only_nfs) == ["its task vm.migrate"]

@@ -35,9 +35,13 @@ class Wait(Record):
     kind: responses.FailoverWaitKind
     until: float | None = None
     """When it ends at the latest, in seconds since the epoch; None if only an event ends it."""
+    task: str = ""
+    """The kind of the task that keeps the VM on a host with a fault."""
 
     def to_json(self) -> responses.FailoverWait:
         what, ends = WAITS[self.kind]
+        if self.task:
+            what, ends = f"its task {self.task}", "that task ends, or its host has recovered"
         # In whole seconds, or the VM's entry would differ in every list.
         until = None if self.until is None else float(math.ceil(self.until))
         return {"kind": self.kind, "what": what, "until": until, "ends": ends}

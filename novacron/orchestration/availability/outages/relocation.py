@@ -147,7 +147,7 @@ class Relocation:
         self.notes: dict[VmId, str] = {}
         """By the id of each VM that an outage has hit: what it lacks, and what happens to it."""
         self.waits: dict[VmId, Wait] = {}
-        """Of the fail-over VMs among them that stay because other hosts may have the fault too."""
+        """Of the fail-over VMs among them that stay for a task, or until the fault is proved local."""
 
     def _decide(self, vm: Vm) -> Decision | None:
         plan = self._plan(vm)
@@ -213,7 +213,7 @@ class Relocation:
         vms = list(self._inventory.vms.values()) if is_cut_off else []
         decided = [(vm, decision) for vm in vms if (decision := self._plan(vm))]
         hit = {vm.id for vm, _ in decided}
-        self.waits = {vm.id: wait for vm, plan in decided if (wait := self._proof_wait(vm, plan))}
+        self.waits = {vm.id: wait for vm, plan in decided if (wait := self._wait(vm, plan))}
         migrating = {id for id, one in self._attempts.items() if one.migration}
         self._attempts = {id: self._attempts.get(id) or _Attempts() for id in hit | migrating}
         for id in self.notes.keys() - hit - migrating:
@@ -231,6 +231,13 @@ class Relocation:
                 due.append((vm, decision))
         if due:
             await self._send_away(due, nursery)
+
+    def _wait(self, vm: Vm, plan: Decision) -> Wait | None:
+        if plan.action == "stay" or vm.on_node_loss != "restart":
+            return self._proof_wait(vm, plan)
+        attempts, kind = self._attempts.get(vm.id), self._tasks.busy(vm.id)
+        is_leaving = attempts and attempts.migration and not _lost_pools(plan)
+        return Wait("host_fault", task=kind) if kind and not is_leaving else None
 
     def _proof_wait(self, vm: Vm, plan: Decision) -> Wait | None:
         now, outages = trio.current_time(), [self._watch.outages[one] for one in plan.causes]
