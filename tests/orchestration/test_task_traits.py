@@ -160,7 +160,7 @@ PINNED = {
         backup.verify cluster.rebalance cluster.scrub cluster.shutdown cluster.test ml.train
         node.drain node.undrain site.arrive site.promote site.step.install site.step.round
         site.step.stop site.step.test site.switch site.take site.test site.verify source.cancel
-        source.import source.take vm.arrive vm.cdrom.change vm.fetch vm.grow
+        source.import source.take vm.arrive vm.cdrom.change vm.fetch vm.grow vm.settle
     """,
     "yields to fail-over": """
         backup.cleanup backup.prepare site.cleanup site.prepare vm.clean_up vm.clone

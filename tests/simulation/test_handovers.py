@@ -170,6 +170,7 @@ def test_the_guest_does_not_wait_for_a_destination_that_is_in_doubt(applies):
             raise StateUnknownError("no response")
 
         handovers._commit = unanswered
+        source.boot.parts.tasks._running += 100  # As if long tasks had taken every slot.
         await trio.sleep(DOUBT_SECONDS / 4)
         assert winner.qemu.qemus() == [qemu]
         await check_writes_go_on(world, vm, winner)

@@ -77,7 +77,7 @@ class Settle(TaskArguments):
     TRAITS = Traits(
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
-        takes_slot=True,
+        takes_slot=False,  # The guest is paused until this task has run.
         delays_balancing="",
         cancelled_without=(),
         reads=None,
