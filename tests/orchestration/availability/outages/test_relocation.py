@@ -149,7 +149,8 @@ async def test_a_vm_restarts_elsewhere_when_its_mount_hangs_and_late_writes_miss
             ["local", "plain"],
             set(),
         )
-        assert (state(a, "plain")["why"], service.CUT_OFF.values) == ("", {})
+        # The check that hung has read an empty identity, which may show until the next one.
+        await until(lambda: not (state(a, "plain")["why"] or service.CUT_OFF.values), "no note")
 
 
 async def test_a_vm_restarts_elsewhere_when_its_host_hears_nothing_from_ceph(
