@@ -101,7 +101,7 @@ def test_a_node_stops_promptly_while_a_drain_migrates_its_vms():
     assert simulate(scenario, seed=1) == (0, 1, 1)
 
 
-def test_a_vm_that_its_migration_keeps_on_a_host_without_its_pool_shows_that_wait():
+def test_a_vm_whose_pool_hangs_in_the_last_flush_of_a_migration_shows_its_wait_and_fails_over():
     async def scenario(world):
         source, destination, asked = world.hosts
         vm = await protected_vm(world, source)
@@ -110,9 +110,12 @@ def test_a_vm_that_its_migration_keeps_on_a_host_without_its_pool_shows_that_wai
         await call(source, "vm.migrate", vm=vm.id, to=destination.name)
         await trio.sleep(50)
         listed = [one for one in await list_vms(asked) if one["node"] == source.name]
-        return [one.get("failover_wait", {}).get("what") for one in listed]
+        assert [one["failover_wait"]["what"] for one in listed] == ["its task vm.migrate"]
+        await trio.sleep(100)
+        [host] = facts.guest_hosts(world, vm.id)
+        assert host is not source
 
     def only_nfs(world):
         world.shared_pools = {"nfs": "locks"}
 
-    assert simulate(scenario, seed=1, prepare=only_nfs) == ["its task vm.migrate"]
+    simulate(scenario, seed=1, prepare=only_nfs)

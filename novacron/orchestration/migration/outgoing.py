@@ -142,6 +142,11 @@ class OutgoingMigrations:
             if task.kind == Migrate.KIND:
                 self._tasks.fail(task.id, taken_over_error(before.name))
 
+    def has_yet_to_release(self, vm: Vm) -> bool:
+        """Return whether the hand-over of *vm* has begun, but the destination may not run it yet."""
+        handover = self._handovers.get(vm.move.id) if vm.move else None
+        return handover is not None and not handover.is_released
+
     async def report_status(self, node: str, request: LeavingRequest) -> LeavingResponse:
         if request.move in self._migrations and (id := request.damaged):
             image = self._inventory.images.get(id)

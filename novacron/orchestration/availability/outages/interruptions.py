@@ -7,7 +7,7 @@ its volumes afterwards.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 import trio
@@ -26,7 +26,8 @@ CANCEL_SECONDS: Final = 1.0
 
 
 class Interruptions:
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, has_yet_to_release: Callable[[Vm], bool]) -> None:
+        self._has_yet_to_release = has_yet_to_release
         self._tasks = host.tasks
         self._pools = host.pools
 
@@ -40,7 +41,8 @@ class Interruptions:
 
     def cancellable(self, vm: Vm, lost_pools: Collection[str]) -> list[Task]:
         """Return the tasks that may be cancelled, so that *vm* can leave."""
-        if vm.is_migrating:
+        # QEMU's last flush comes before the release, and waits for as long as its pool hangs.
+        if vm.is_migrating and not self._has_yet_to_release(vm):
             return []  # The other node may be running it.
         loss = "pool" if lost_pools else "link"
         return [task for task in self._tasks_of(vm.id) if loss in task.traits.cancelled_without]

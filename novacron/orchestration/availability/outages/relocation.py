@@ -136,7 +136,7 @@ class Relocation:
         self._power = host.power
         self._tasks = host.tasks
         self._pools = host.pools
-        self._interruptions = Interruptions(host)
+        self._interruptions = Interruptions(host, migration.outgoing.has_yet_to_release)
         self._context = context
         self._watch = watch
         self._nodes = nodes
