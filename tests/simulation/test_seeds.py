@@ -17,7 +17,11 @@ FIXED = [
     Plan(seed=5, faults=8, nodes=7),
     Plan(seed=6, faults=2, nodes=25),
 ]
-FAILED = [Plan(seed=391871369, faults=10, nodes=3), Plan(seed=564589680, faults=10, nodes=5)]
+FAILED = [
+    Plan(seed=391871369, faults=10, nodes=3),
+    Plan(seed=564589680, faults=10, nodes=5),
+    Plan(seed=155147945, faults=10, nodes=5),
+]
 """Add the plan of each seed that has failed, as its command gives it. A change of the product gives a
 seed another story, so also write the order of events down in ``test_findings.py``."""
 
