@@ -11,6 +11,7 @@ import math
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from novacron.orchestration.fence.keys import OWNER_PREFIX
 from tests.simulation import facts
 from tests.simulation.workload import LOCAL
 
@@ -43,6 +44,10 @@ class _Watched:
     is_protected: bool = False
     holder: str = ""
     """The node with its replica."""
+    sender: object = None
+    """The host that has shown that replica."""
+    owner: object = None
+    """The last host that the voters have named as its owner."""
     wait: Wait | None = None
     last_wait: str = ""
     waited_at: float = -math.inf
@@ -68,6 +73,7 @@ class Liveness:
         """By host and pool or bridge, the beginning and the end of the last time without that."""
         self._booted_at = dict.fromkeys(world.hosts, world.now)
         """When each node was last seen starting."""
+        world.trace.listeners.append(self._note_owners)
 
     def is_down(self, vm):
         return self._world.now - self._watched[vm].ran_at > PROGRESS_SECONDS
@@ -97,6 +103,12 @@ class Liveness:
         self._observe_hosts()
         for vm, seen in self._watched.items():
             self._observe_vm(vm, seen)
+
+    def _note_owners(self, event):
+        for change in event.facts["changes"] if event.kind == "commit" else ():
+            for vm, seen in self._watched.items():
+                if change.key == f"{OWNER_PREFIX}{vm.id}" and change.value:
+                    seen.owner = self._world.host(change.value.decode())
 
     def _observe_hosts(self):
         world, now = self._world, self._world.now
@@ -146,7 +158,7 @@ class Liveness:
                 self._stopped_at.pop(seen.host, None)
         elif not is_kept or (vm.has_replica and operation.kind == "migrate"):
             seen.is_protected = False
-        seen.holder = (shown["replica"] or {}).get("node")
+        seen.holder, seen.sender = (shown["replica"] or {}).get("node"), seen.host
 
     def _judge(self, vm, seen):
         now = self._world.now
@@ -188,7 +200,9 @@ class Liveness:
         if not all(facts.has(host, need) for need in (*vm.needs, LOCAL)):
             return False
         if vm.has_replica:
-            return host is seen.host or host.name == seen.holder
+            # Only a round from its current node counts, and a former node gives its copy up.
+            owner = seen.owner or seen.host
+            return host is owner or (seen.sender is owner and host.name == seen.holder)
         return host is seen.host or host not in self._workload.cordoned
 
     def _stops_of_holders(self, vm, seen):

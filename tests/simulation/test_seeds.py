@@ -19,6 +19,9 @@ FIXED = [
 ]
 FAILED = [
     Plan(seed=391871369, faults=10, nodes=3),
+    Plan(seed=565005077, faults=10, nodes=3),
+    Plan(seed=202716401, faults=10, nodes=3),
+    Plan(seed=995549812, faults=10, nodes=5),
     Plan(seed=564589680, faults=10, nodes=5),
     Plan(seed=155147945, faults=10, nodes=5),
 ]
