@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.simulation import facts
-from tests.simulation.liveness import START_ORDER_SECONDS
+from tests.simulation.liveness import PROGRESS_SECONDS, START_ORDER_SECONDS
 
 FROZEN_SECONDS = 15.0
 """More than a lease: a node that is in touch for this long has renewed it, or has ended the QEMU."""
@@ -58,7 +58,22 @@ class Restraint:
         other, ran_at = vm.after, self._liveness.ran_at(vm)
         if other is None or not other.should_run or not self._liveness.is_down(other):
             return
+        if self._stays(other, ran_at):
+            return
         has_begun = self._began_at.get(other, 0.0) > ran_at
         is_lost_with_it = self._liveness.last_host(other) is self._liveness.last_host(vm)
         if is_lost_with_it and not has_begun and self._world.now < ran_at + START_ORDER_SECONDS:
             self._report("start order", f"{vm.name} runs on {host} before {other.name} has started")
+
+    def _stays(self, vm, since):
+        """Return whether its guest is up with a node in touch, and the fault of *since* spared it.
+
+        It may have written since, or have just been thawed, or wait for a pool that no host has.
+        """
+        in_touch = [host for host in self._world.hosts if facts.is_in_touch(host)]
+        hosts = [host for host in facts.guest_hosts(self._world, vm.id) if host in in_touch]
+        if not hosts:
+            return False
+        lacks = [need for need in vm.needs if not facts.has(hosts[0], need)]
+        is_fitter = any(all(facts.has(host, need) for need in vm.needs) for host in in_touch)
+        return not (lacks and is_fitter) or self._liveness.ran_at(vm) > since + PROGRESS_SECONDS

@@ -217,6 +217,14 @@ class OpenFile:
         """A QEMU whose guest has migrated away bars nobody, but still shows as a user of the file."""
         self.set_locks([byte for byte in self._locks if byte == READS])
 
+    def has_lost_lock_on(self, path):
+        if self.mount.server.kind != "locks" or self.is_closed or not self.is_rejected:
+            return False
+        try:
+            return posix.stat(path).st_ino == self.inode
+        except FileNotFoundError:
+            return False
+
     def _is_held(self, byte):
         return self._request(fcntl.F_OFD_GETLK, fcntl.F_WRLCK, byte, 1) != fcntl.F_UNLCK
 

@@ -11,7 +11,7 @@ from unittest import mock
 from novacron.dwcp import disk_data
 from novacron.system.mountinfo import Mount as MountLine
 from novacron.vm.backups.restic import Restic
-from novacron.vm.storage import mounts, nbd, qemu_img, registry
+from novacron.vm.storage import mounts, nbd, qcow2, qemu_img, registry
 from novacron.vm.storage import pools as product_pools
 from novacron.vm.storage.directory import nfs_mounts
 from novacron.vm.storage.pool import LOCAL
@@ -164,6 +164,14 @@ class Storage:
         mount.server.expire_leases()
         return mount if mount.server.name else None
 
+    def _is_in_use(self, ask_server, path):
+        """An NFS client first looks among its own locks, which include those that it has lost."""
+        if ask_server(path):
+            return True
+        if not (host := self.current_host()):
+            return False
+        return any(file.has_lost_lock_on(path) for file in self.mount_of(host, path).files)
+
     def _mount_table(self):
         lines = [MountLine("1", "0", "8:1", "/", "/", "ext4", "/dev/sda1", ("rw",))]
         for number, server in enumerate(self.servers.values(), 2):
@@ -193,6 +201,7 @@ class Storage:
         yield qemu_img, "_run_qemu_img_process", partial(tools.run_qemu_img, self)
         yield qemu_img, "environment", lambda confined: {}
         yield nbd, "serve_file", partial(tools.serve_file, self)
+        yield qcow2, "is_in_use", partial(self._is_in_use, qcow2.is_in_use)
         yield Restic, "run", self.backup_target.run
         yield product_pools, "kill_orphans", lambda: self.kill_tools(self.current_host())
         yield disk_data, "available", lambda: False  # C would need threads and the wall clock.
