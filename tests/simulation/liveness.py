@@ -24,7 +24,11 @@ OVERLOAD_MEMORY_SECONDS = 120.0
 HOST_FAULT_SECONDS = 35.0
 COMMON_FAULT_SECONDS = 180.0
 START_ORDER_SECONDS = 120.0
+RESTART_INTERVAL_SECONDS = 300.0
+"""Between two restarts for I/O errors, by docs/guide/pools.md."""
 NO_HOST = "no fit host"
+SECOND_RESTART = "a second restart"
+"""Neither is a wait of a fail-over, so only the VM's reason shows them."""
 KEEP_FAILOVER = {"clone", "backup", "export", "snapshot", "delete_snapshot", "migrate"}
 """A running VM stays protected during these operations, whatever its node shows meanwhile."""
 
@@ -74,6 +78,13 @@ class Liveness:
         self._booted_at = dict.fromkeys(world.hosts, world.now)
         """When each node was last seen starting."""
         world.trace.listeners.append(self._note_owners)
+        self._restarted_at = {}
+        """By host and VM name, the last restart for an I/O error."""
+        world.trace.listeners.append(self._note_restart)
+
+    def _note_restart(self, event):
+        if event.kind == "log" and event.text.startswith("VM is restarted after: "):
+            self._restarted_at[event.process.split()[0], event.facts["vm"]] = event.time
 
     def is_down(self, vm):
         return self._world.now - self._watched[vm].ran_at > PROGRESS_SECONDS
@@ -94,7 +105,8 @@ class Liveness:
         """Return the kind of wait that has kept the VM down for longer than a lease and a start."""
         seen = self._watched[vm]
         is_long = self._world.now - seen.ran_at > 2 * LEASE_SECONDS and seen.is_protected
-        return seen.wait.kind if is_long and seen.wait and seen.wait.kind != NO_HOST else ""
+        kind = seen.wait.kind if is_long and seen.wait else ""
+        return "" if kind in (NO_HOST, SECOND_RESTART) else kind
 
     def note_clean_stop(self, host):
         self._stopped_at[host] = self._world.now, host.boot
@@ -186,6 +198,8 @@ class Liveness:
             return Wait("planned_stop", has_end=False)
         if wait := self._wait_for_host_fault(vm):
             return wait
+        if self._awaits_second_restart(vm):
+            return Wait(SECOND_RESTART, has_end=False)
         if vm.after is not None and self._awaits(vm.after, seen):
             return Wait("start_order")
         if now < self._silent_at + LEASE_SECONDS:
@@ -232,6 +246,15 @@ class Liveness:
             if host.boot.parts.tasks.busy(vm.id):
                 return Wait("task", has_end=False)
         return None
+
+    def _awaits_second_restart(self, vm):
+        since = self._world.now - RESTART_INTERVAL_SECONDS
+        return any(
+            qemu.status == "io-error"
+            and self._restarted_at.get((host.name, vm.name), since) > since
+            for host, qemu in facts.qemus_of(self._world, vm.id)
+            if host in self._in_touch
+        )
 
     def _awaits(self, other, seen):
         is_coming = other.should_run is not False and self.is_down(other)

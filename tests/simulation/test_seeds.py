@@ -24,6 +24,8 @@ FAILED = [
     Plan(seed=995549812, faults=10, nodes=5),
     Plan(seed=564589680, faults=10, nodes=5),
     Plan(seed=155147945, faults=10, nodes=5),
+    Plan(seed=85719174, faults=10, nodes=3),
+    Plan(seed=558475283, faults=10, nodes=5),
 ]
 """Add the plan of each seed that has failed, as its command gives it. A change of the product gives a
 seed another story, so also write the order of events down in ``test_findings.py``."""
