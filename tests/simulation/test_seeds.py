@@ -23,6 +23,7 @@ FAILED = [
     Plan(seed=202716401, faults=10, nodes=3),
     Plan(seed=995549812, faults=10, nodes=5),
     Plan(seed=564589680, faults=10, nodes=5),
+    Plan(seed=717540648, faults=10, nodes=5),
     Plan(seed=155147945, faults=10, nodes=5),
     Plan(seed=85719174, faults=10, nodes=3),
     Plan(seed=558475283, faults=10, nodes=5),

@@ -84,11 +84,17 @@ class VmPower:
         self.hold = ShutdownHold(self._states)
         self.claims = DiskClaims(inventory, tasks, context.hooks, self._states)
         self._missing_locks = MissingLocks(inventory, pools, tasks, self._states)
+        self._stays: dict[VmId, object] = {}
+        """A token for each VM that has had a QEMU here, until the VM leaves this node."""
         inventory.observers.append(self._forget_departed)
 
     def _forget_departed(self, before: Vm | None, after: Vm | None) -> None:
         if before is not None and after is None:
             self._states.apply(before.id, run_state.departed)
+            self._stays.pop(before.id, None)
+
+    def _stay_of(self, id: VmId) -> object:
+        return self._stays.setdefault(id, object())
 
     def state(self, id: VmId) -> RunState:
         """Return the run state of a VM. One that this node does not know is stopped."""
@@ -335,7 +341,7 @@ class VmPower:
 
     async def _supervise(self, guest: Guest, run: int) -> None:
         """Supervise *guest* until it exits, then apply its restart policy."""
-        began = trio.current_time()
+        began, first_stay = trio.current_time(), self._stay_of(guest.id)
         while not guest.ended.is_set():
             with contained("supervise a VM", guest.name):
                 await guest.supervise()
@@ -356,8 +362,13 @@ class VmPower:
         guest.settled.set()
         with contained("apply the restart policy of a VM", guest.name):
             self.publish_state(guest)
-            if not only_disks and not self.state(guest.id).is_held:
+            if only_disks or self.state(guest.id).is_held or guest.id not in self._inventory.vms:
+                return
+            if self._stay_of(guest.id) is first_stay:
                 await self._apply_restart_policy(guest, run, clean=clean)
+            else:
+                # The VM has left and is back. This QEMU may have kept it from starting.
+                await self._restart(guest.id, run)
 
     def publish_state(self, guest: Guest) -> None:
         """Publish an event with the current state of *guest*."""
@@ -381,7 +392,7 @@ class VmPower:
             guest.name = name
 
     async def _apply_restart_policy(self, guest: Guest, run: int, *, clean: bool) -> None:
-        id = guest.id
+        id, stay = guest.id, self._stay_of(guest.id)
         is_in_task = bool(self._tasks.busy(id))
         while True:
             # A task may have stopped the VM. It, or its rollback, must decide the VM's state first.
@@ -389,7 +400,8 @@ class VmPower:
                 break
             await trio.sleep(POLL_INTERVAL_SECONDS)
         vm = self._vm_needing_start(id, run)
-        if vm is None:
+        # A VM that has left meanwhile may be back, as by a fail-over after a failed migration.
+        if vm is None or self._stays.get(id) is not stay:
             return
         if not clean:
             self._states.apply(id, run_state.crashed, clock.wall())
