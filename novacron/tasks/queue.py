@@ -225,6 +225,10 @@ class Tasks(TaskTable):
         self._nursery = None
         self._rollbacks.close()
 
+    def shielded(self) -> contextlib.AbstractContextManager[None]:
+        """Protect a wait for a task or QEMU from cancellation, but not for long once the node stops."""
+        return self._rollbacks.shielded()
+
     async def cancel(self, reference: str) -> responses.Task:
         """Cancel a task and await its rollback, or abandon a failing one. Raises VmConflictError."""
         entry = self._find_task(reference)

@@ -93,3 +93,14 @@ async def test_a_child_that_stops_with_its_node_is_rolled_back_at_the_next_start
     async with tasks_on(tmp_path) as tasks:
         assert [one["error"]["code"] for one in tasks.list()] == ["task.cut_off"] * 2
         assert not (tmp_path / "file").exists()
+
+
+async def test_a_shielded_wait_for_a_task_that_cannot_start_ends_with_the_node(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr("novacron.tasks.rollback.CLOSE_SECONDS", 0)
+    async with tasks_on(tmp_path) as tasks:
+        with tasks.shielded():
+            tasks.close()
+            child = await tasks.enqueue(Parent(), "child")
+            await tasks.wait_ended(child.id)

@@ -369,7 +369,7 @@ class Disks:
         larger = disk.model_copy(update={"size_bytes": size})
         async with self._admission.claiming(with_disk(larger, vm), Purpose.EDIT):
             # A resize cannot be undone, so it is recorded whatever happens.
-            with trio.CancelScope(shield=True):
+            with self._tasks.shielded():
                 if guest is not None:
                     try:
                         await driver.resize(disk.file, size, guest)

@@ -10,7 +10,7 @@ import trio
 
 from novacron.vm import device_volumes
 from novacron.vm.devices.registry import drive_of
-from novacron.vm.errors import VmError
+from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS
 from novacron.vm.pool_access import written_pools
@@ -44,9 +44,13 @@ async def finish_start(hypervisor: Hypervisor, guest: Guest, vm: Vm) -> None:
             await marker.unlink()
     except BaseException:
         # `vm resume` would let it write unfenced.
-        with trio.CancelScope(shield=True):
-            if await marker.exists():
-                await guest.terminate()
+        try:
+            with trio.CancelScope(shield=True):
+                if await marker.exists():
+                    await guest.terminate()
+        except VmUnresponsiveError:
+            await trio.lowlevel.checkpoint_if_cancelled()  # A task that can resume must not fail.
+            raise
         raise
 
 

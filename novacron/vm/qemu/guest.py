@@ -142,6 +142,8 @@ class Guest:
         self._clock = GuestClock(self.agent)
         self._reactivating = False
         self.ended = trio.Event()
+        self._unwatched = trio.Event()
+        """Set once QEMU has ended, or once the node's stop leaves nobody to notice that."""
         self.settled = trio.Event()
         """Set by the supervisor once it has handled the exit."""
         self._disks: dict[str, str] = {}
@@ -165,6 +167,16 @@ class Guest:
 
     async def supervise(self) -> None:
         """Maintain the QMP connection until the QEMU process exits."""
+        try:
+            await self._watch_until_exit()
+        except BaseException as exc:
+            if not isinstance(exc, Exception):  # After an error, it is supervised again.
+                self._unwatched.set()
+            raise
+        self.ended.set()
+        self._unwatched.set()
+
+    async def _watch_until_exit(self) -> None:
         await self.disk_errors.load()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reconnect_qmp_loop)
@@ -174,7 +186,6 @@ class Guest:
             nursery.cancel_scope.cancel()
         if self._monitor is not None:
             self._monitor.close()
-        self.ended.set()
 
     async def _reconnect_qmp_loop(self) -> None:
         tries = 0
@@ -417,12 +428,24 @@ class Guest:
         """Wait until the monitor responds or QEMU exits. Raises VmUnresponsiveError on timeout."""
         with stalls.move_on_after(timeout_seconds):
             async with trio.open_nursery() as nursery:
-                for event in (self._connected, self.ended):
+                for event in (self._connected, self._unwatched):
                     nursery.start_soon(_cancel_scope_on_event, event, nursery.cancel_scope)
+            if not self._connected.is_set():
+                await self._check_ended()
             return
         raise VmUnresponsiveError(
             f"QEMU of {self.name} is not responding", why=f"timed out after {timeout_seconds:g} s"
         )
+
+    async def _check_ended(self) -> None:
+        """Raise VmUnresponsiveError if the node's stop has ended a wait, and not QEMU's exit."""
+        if not self.ended.is_set():
+            await trio.lowlevel.checkpoint_if_cancelled()  # A task that can resume must not fail.
+            raise VmUnresponsiveError(
+                f"cannot wait for the QEMU of {self.name}",
+                why="the node is stopping",
+                remedy="start the node again",
+            )
 
     async def wait_started(self, stall_seconds: float) -> None:
         """Wait for a new QEMU's monitor, extending the timeout while it makes progress."""
@@ -574,13 +597,16 @@ class Guest:
             with contextlib.suppress(VmError):
                 await self.execute("quit", within=QUIT_GRACE_SECONDS, wait_while_busy=False)
             max_seconds = scaled_seconds(MAX_QUIT_SECONDS, self.memory_bytes)
-            if await wait_while_active(
-                self.ended, self._sample_threads, QUIT_GRACE_SECONDS, max_seconds
-            ):
+            await wait_while_active(
+                self._unwatched, self._sample_threads, QUIT_GRACE_SECONDS, max_seconds
+            )
+            if self.ended.is_set():
                 return
+            await trio.lowlevel.checkpoint_if_cancelled()
         await self._signal_qemu_process(signal.SIGKILL)
         with stalls.move_on_after(scaled_seconds(KILL_GRACE_SECONDS, self.memory_bytes)):
-            await self.ended.wait()
+            await self._unwatched.wait()
+            await self._check_ended()
             return
         raise VmUnresponsiveError(
             f"cannot terminate {self.name}",

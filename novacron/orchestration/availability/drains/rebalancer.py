@@ -170,7 +170,7 @@ class Rebalancer:
             try:
                 task = await self._wait_for_task(None if here else move.source, task, principal)
             except trio.Cancelled:
-                with trio.CancelScope(shield=True), contextlib.suppress(NovaCronError):
+                with self._tasks.shielded(), contextlib.suppress(NovaCronError):
                     await self._cancel_task_on_node(
                         None if here else move.source, task["id"], principal
                     )

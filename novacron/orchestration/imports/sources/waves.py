@@ -277,7 +277,7 @@ class Waves:
             )
         except trio.Cancelled:
             if task.cancelled and (current := self._inventory.vms.get(vm.id)) and current.importing:
-                with trio.CancelScope(shield=True):
+                with self._tasks.shielded():
                     # Refused if the operator has started it meanwhile.
                     deletion = await self._provisioner.delete(
                         current, caller=task.task.caller, force=False
