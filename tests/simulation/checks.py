@@ -78,6 +78,8 @@ def _why_wrong_in_world(world, vm, liveness):
         return f"the guest of {vm.name} on {holders[0]} does not write"
     if should_run and shown["exposed"]:
         return f"{vm.name} is not protected again: {shown['exposed']}"
+    if should_run and shown.get("fence") == "none":
+        return f"{vm.name} has no fence: {shown['fence_risk']}"
     return ""
 
 

@@ -14,6 +14,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import guard_of, shared_directories
 from novacron.orchestration.host.hooks import FenceVerdict
 from novacron.orchestration.host.write_fences import (
+    HOST_REPORTS,
     WriteFences,
     reset_wait_seconds,
     unfenced,
@@ -27,7 +28,7 @@ from novacron.vm.storage import killed_writers
 from novacron.vm.storage.drivers import driver_for
 
 POLL_SECONDS: Final = 2.5
-"""Reports of other nodes and the state of the watchdog raise no event here."""
+"""The releases of other nodes and the state of the watchdog raise no event here."""
 GATHER_SECONDS: Final = 0.1
 
 
@@ -57,7 +58,10 @@ class VmGuards:
         self.controller = Controller(
             "guard VMs in shared directories",
             self._reconcile,
-            watches=[watch_events(host.events, "vm", gather_seconds=GATHER_SECONDS)],
+            watches=[
+                watch_events(host.events, "vm", gather_seconds=GATHER_SECONDS),
+                context.cluster.watch(HOST_REPORTS, self._keys_after_report),
+            ],
             resync=POLL_SECONDS,
         )
         self.barrier_controller = Controller(
@@ -68,6 +72,11 @@ class VmGuards:
             workers=UNLIMITED,
             expected=(NovaCronError,),
         )
+
+    def _keys_after_report(self, node: str) -> list[str]:
+        """A fence that this node shows protects nothing until the spec is published."""
+        self.fences.forget()
+        return [WHOLE]
 
     async def _wait_for_killed_writer(self, id: VmId) -> None:
         if (vm := self._inventory.vms.get(id)) is None or self._tasks.busy(id):

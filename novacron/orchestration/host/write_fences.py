@@ -107,6 +107,15 @@ class WriteFences:
             for node in self._context.peers.all_nodes()
             if node.id in view and pool in view[node.id].pools
         }
+        # An untested host takes over no VM that relies on locks, so it does not count while a
+        # tested one can. Otherwise each node that joins would end the fence of all VMs.
+        tested = {
+            name: one
+            for name, one in reports.items()
+            if name == own.name or one.pools[pool].problem or one.pools[pool].locks != "untested"
+        }
+        if len(tested) > 1 and (fence := judge(pool, tested)).kind == "locks":
+            return fence
         return judge(pool, reports)
 
 

@@ -56,9 +56,15 @@ class FenceReports:
         self.controller = Controller(
             "report the fences of shared directories",
             self._report,
+            watches=[context.cluster.watch(HOST_REPORTS, self._keys_after_report)],
             resync=POLL_SECONDS,
             after=context.cluster.wait_started,
         )
+
+    def _keys_after_report(self, node: str) -> list[str]:
+        """VMs have no fence until the test, and a node that reports may be one to test with."""
+        is_due = any(not one.problem and one.locks == "untested" for one in self._mounts.values())
+        return [WHOLE] if node != self._own.id and (is_due or not self._mounts) else []
 
     def refresh(self) -> None:
         self.controller.enqueue(WHOLE)

@@ -1,0 +1,80 @@
+"""A VM in an NFS 4 pool is not left without its fence for want of a test of the locks."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import trio
+
+from novacron.orchestration.host.write_fences import HOST_REPORTS
+from novacron.orchestration.storage import fence_reports
+from tests.orchestration.qemu_host import create
+from tests.simulation import facts
+from tests.simulation.qemu.test_in_cluster import protected_vm
+from tests.simulation.world import simulate
+
+
+def only_nfs(world):
+    world.shared_pools = {"nfs": "locks"}
+
+
+async def check_late_write_is_shut_out(world, host, vm):
+    pairs = [pair for one in world.hosts if one is not host for pair in ((host, one), (one, host))]
+    for pair in pairs:
+        world.links.cut(*pair)
+    world.storage.hang(host=host.name)
+    await trio.sleep(17)  # After the takeover, and within the NFS lease.
+    world.storage.heal(host=host.name)
+    await trio.sleep(20)
+    assert not world.storage.ledger.violations
+    assert facts.guest_hosts(world, vm.id) not in ([], [host])
+
+
+def test_a_new_cluster_tests_its_locks_without_waiting_for_a_poll():
+    def prepare(world):
+        only_nfs(world)
+        fence_reports.POLL_SECONDS = 600
+
+    async def scenario(world):
+        host = world.hosts[0]
+        options = {"pool": "nfs", "on_node_loss": "restart", "start": True}
+        vm = await host.boot.call(partial(create, host.boot.parts, "db", **options))
+        await trio.sleep(1)
+        await check_late_write_is_shut_out(world, host, vm)
+
+    simulate(scenario, seed=1, prepare=prepare)
+
+
+def test_a_host_that_has_not_tested_its_locks_does_not_end_the_fence_of_the_others():
+    async def scenario(world):
+        host, heir, newcomer = world.hosts
+        test_locks = fence_reports.FenceReports._test_locks
+
+        async def test_unless_newcomer(self, pool):
+            return "untested" if self._own.id == newcomer.id else await test_locks(self, pool)
+
+        fence_reports.FenceReports._test_locks = test_unless_newcomer
+        await world.start_nodes()
+        vm = await protected_vm(world, host)
+        await check_late_write_is_shut_out(world, host, vm)
+        assert facts.guest_hosts(world, vm.id) == [heir]
+
+    simulate(scenario, seed=1, prepare=only_nfs, boot=False)
+
+
+def test_a_node_that_starts_alone_keeps_the_result_of_its_test():
+    async def scenario(world):
+        host = world.hosts[0]
+        await protected_vm(world, host)
+        for one in world.hosts:
+            one.power_off()
+        host.power_on()
+        boot = await host.start_node()
+        await trio.sleep(30)
+        return (
+            boot.process.read(boot.parts.context.cluster.view, HOST_REPORTS)[host.id]
+            .pools["nfs"]
+            .locks
+        )
+
+    assert simulate(scenario, seed=1, prepare=only_nfs) == "passed"
