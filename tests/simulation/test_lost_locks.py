@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import trio
 
 from tests.simulation import facts
+from tests.simulation.calls import call
 from tests.simulation.disks.storage import LEASE_SECONDS
 from tests.simulation.qemu.test_in_cluster import check_writes_go_on, protected_vm
+from tests.simulation.test_findings import is_in
+from tests.simulation.test_lock_tests import only_nfs
 from tests.simulation.world import simulate
 
 
@@ -25,7 +30,20 @@ def test_a_guest_keeps_its_qemu_through_two_losses_of_its_locks():
             await check_writes_go_on(world, vm, host)
         assert sum("(io-error)" in event.text for event in world.trace.events) >= 2
 
-    def only_nfs(world):
-        world.shared_pools = {"nfs": "locks"}
+    simulate(scenario, seed=1, prepare=only_nfs)
+
+
+def test_a_guest_continues_if_its_destination_has_lost_its_locks_during_the_migration():
+    async def scenario(world):
+        source, destination, _ = world.hosts
+        vm = await protected_vm(world, source)
+        hang = partial(world.storage.hang, "nfs", destination.name)
+        world.strike(hang, where=is_in("_secure_copy"))
+        await call(source, "vm.migrate", vm=vm.id, to=destination.name)
+        await trio.sleep(LEASE_SECONDS + 5)
+        world.storage.heal()
+        await trio.sleep(30)
+        assert any("(io-error)" in event.text for event in world.trace.events)
+        await check_writes_go_on(world, vm, destination)
 
     simulate(scenario, seed=1, prepare=only_nfs)

@@ -160,7 +160,9 @@ class Takeover:
             # Again, in case the guest had resumed before this node restarted.
             await migration.announce_self(guest)
             await self._follow_up_resume(guest)
-            if not (await guest.execute("query-status"))["running"]:
+            status = await guest.execute("query-status")
+            # A guest that has run into an I/O error has its disks, and continues after the repair.
+            if not status["running"] and status["status"] != "io-error":
                 await guest.pause()
                 deferred = defers_activation(self._pools, self._inventory.get(guest.id).move)
                 await guest.activate_disks(overlays.IO_TIMEOUT_SECONDS, deferred=deferred)
