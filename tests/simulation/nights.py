@@ -28,15 +28,17 @@ async def check_schedule(world, workload, report):
     world.trace.record("operator", f"waits for the backups of the schedule {SCHEDULE}")
     deadline = world.now + LIMIT_SECONDS
     for vm in workload.vms:
-        while not _is_backed_up(vm):
+        while not _is_backed_up(world, vm):
             if world.now > deadline:
                 report("schedule", f"the schedule has not backed up {vm.name} on {vm.host}")
             await trio.sleep(1)
 
 
-def _is_backed_up(vm):
+def _is_backed_up(world, vm):
+    """The VM may have migrated since the last round, as for a link that was lost then."""
     return any(
         (task["kind"], task["subject"], task["state"]) == ("backup.create", vm.name, "done")
-        for task in vm.host.boot.parts.tasks.list("ended")
+        for host in world.hosts
+        for task in host.boot.parts.tasks.list("ended")
         if task["caller"] == f"schedule:{SCHEDULE}"
     )

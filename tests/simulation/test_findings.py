@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import errno
+
 import trio
 
 from novacron.units import MIB
+from novacron.vm.storage import probes
 from tests.simulation import facts
 from tests.simulation.calls import call, list_vms, run_task
 from tests.simulation.qemu.test_in_cluster import protected_vm
@@ -119,3 +122,23 @@ def test_a_vm_whose_pool_hangs_in_the_last_flush_of_a_migration_shows_its_wait_a
         world.shared_pools = {"nfs": "locks"}
 
     simulate(scenario, seed=1, prepare=only_nfs)
+
+
+def test_a_search_for_a_probe_file_that_fails_does_not_mark_the_pool_as_a_copy():
+    searches = []
+
+    def fail(name, pool):
+        searches.append(name)
+        raise OSError(errno.EIO, "Input/output error")
+
+    async def scenario(world):
+        host = world.hosts[0]
+        probes.probe_exists = fail  # In the simulation's own process.
+        vm = await protected_vm(world, host)
+        await trio.sleep(10)
+        assert searches
+        host.power_off()
+        await trio.sleep(30)
+        assert len(facts.guest_hosts(world, vm.id)) == 1
+
+    simulate(scenario, seed=1, prepare=only_ceph)

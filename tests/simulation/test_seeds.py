@@ -18,6 +18,8 @@ FIXED = [
     Plan(seed=6, faults=2, nodes=25),
 ]
 FAILED = [
+    Plan(seed=35471238, faults=10, nodes=5),
+    Plan(seed=752663092, faults=10, nodes=3),
     Plan(seed=517382786, faults=10, nodes=3),
     Plan(seed=952381209, faults=10, nodes=3),
     Plan(seed=391871369, faults=10, nodes=3),

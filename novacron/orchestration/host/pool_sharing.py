@@ -6,7 +6,6 @@ identity. So one node creates a file with a random name, and the other looks for
 
 from __future__ import annotations
 
-import contextlib
 from functools import partial
 
 import trio
@@ -79,12 +78,15 @@ class PoolSharing:
 
     async def _find_pools_with_probe_file(self, node: str, request: ProbeRequest) -> ProbeResponse:
         found: list[str] = []
+        failures: dict[str, PoolUnavailableError] = {}
 
         async def look_for_probe_file(pool: Pool) -> None:
             """Record *pool* as shared if it contains the probe file that the peer wrote."""
-            with contextlib.suppress(PoolUnavailableError):
+            try:
                 if await self._pools.in_thread(pool, partial(probes.probe_exists, request.probe)):
                     found.append(pool.name)
+            except PoolUnavailableError as exc:
+                failures[pool.name] = exc
 
         async with trio.open_nursery() as nursery:
             for pool in self._pools.all():
@@ -93,4 +95,7 @@ class PoolSharing:
         await self._pools.require_present(
             {pool.name for pool in self._pools.all()} & {request.pool}
         )
+        # The peer would take a search that has failed for proof of a copy, and refuse fail-overs.
+        if request.pool in failures and not found:
+            raise failures[request.pool]
         return ProbeResponse(pools=tuple(sorted(found)))
