@@ -6,6 +6,9 @@ from functools import partial
 
 import trio
 
+from novacron.orchestration.fence.hosted import Description, HostedVms
+from novacron.orchestration.fence.wiring import FenceServices
+from novacron.orchestration.host import write_fences
 from novacron.orchestration.host.write_fences import HOST_REPORTS
 from novacron.orchestration.storage import fence_reports
 from tests.orchestration.qemu_host import create
@@ -78,3 +81,32 @@ def test_a_node_that_starts_alone_keeps_the_result_of_its_test():
         )
 
     assert simulate(scenario, seed=1, prepare=only_nfs) == "passed"
+
+
+def test_a_node_that_restarts_keeps_the_fence_in_the_published_spec():
+    async def scenario(world):
+        host = world.hosts[0]
+        vm = await protected_vm(world, host)
+        await trio.sleep(10)
+        host.kill_node()
+        await trio.sleep(2)
+        open_services, promises = FenceServices.open, []
+        describe = HostedVms.describe
+
+        async def open_and_show(self):
+            await open_services(self)
+            self.guards.promise(vm)  # As for a list, before the cluster state has loaded.
+
+        def describe_and_note(self, *arguments):
+            spec = describe(self, *arguments)
+            promises.append(Description.model_validate_json(spec).fence)
+            return spec
+
+        write_fences.CACHE_SECONDS = 5.0  # However long the state takes to load.
+        FenceServices.open, HostedVms.describe = open_and_show, describe_and_note
+        await host.start_node()
+        await trio.sleep(10)
+        assert promises
+        assert all(one and one.locks == ("nfs",) for one in promises)
+
+    simulate(scenario, seed=1, prepare=only_nfs)

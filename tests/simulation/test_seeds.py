@@ -18,6 +18,9 @@ FIXED = [
     Plan(seed=6, faults=2, nodes=25),
 ]
 FAILED = [
+    Plan(seed=131079624, faults=10, nodes=3),
+    Plan(seed=372720519, faults=10, nodes=5),
+    Plan(seed=31455714, faults=10, nodes=3),
     Plan(seed=35471238, faults=10, nodes=5),
     Plan(seed=752663092, faults=10, nodes=3),
     Plan(seed=517382786, faults=10, nodes=3),

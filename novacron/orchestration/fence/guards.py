@@ -102,7 +102,9 @@ class VmGuards:
         before, vm = self._shown.pop(id, None), self._inventory.vms.get(id)
         if vm is not None and (fencing := self.fencing_of(vm)) is not None:
             self._shown[id] = fencing
-            if before not in (None, fencing):
+            # The spec of an adopted QEMU may have been published before it had its guard.
+            is_news = before is not None or self._power.state(id).guest in self._adopted
+            if is_news and before != fencing:
                 # It makes the engine publish the spec, and other nodes list the VM anew.
                 self._events.publish("vm", id, vm.name, fence=fencing.kind)
 

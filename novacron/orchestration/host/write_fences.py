@@ -92,6 +92,9 @@ class WriteFences:
         """Return the fence that a shared *pool* gives the VMs of all hosts."""
         if not pool.is_shared_directory:
             return FenceVerdict("storage")
+        if not self._context.cluster.view(HOST_REPORTS):
+            # The state has not loaded. If this verdict were kept, specs would promise no fence.
+            return self._judge(pool.name)
         if abs(trio.current_time() - self._cached_at) >= CACHE_SECONDS:
             self._cache, self._cached_at = {}, trio.current_time()
         if pool.name not in self._cache:
