@@ -148,6 +148,8 @@ class Liveness:
         if written != seen.written and hosts and (not vm.bridge or hosts[0].has_uplink):
             if self.is_down(vm) and seen.is_protected and vm.should_run and seen.host not in hosts:
                 self.delays.append(now - max(seen.ran_at, seen.waited_at))
+            if vm.has_replica and seen.host is not hosts[0]:
+                seen.is_protected = False  # Until its new node shows a replica of its own.
             seen.written, seen.ran_at, seen.host, seen.wait = written, now, hosts[0], None
         if not self.is_down(vm):
             self._read_protection(vm, seen)

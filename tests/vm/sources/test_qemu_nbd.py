@@ -171,7 +171,7 @@ async def test_servers_behind_a_cut_link_end_by_themselves(host, shell, tmp_path
     disk = await disk_of(shell, small_disk(tmp_path / "a"))
     async with qemu_nbd.serve(shell, {tmp_path / "s": disk}):
         host.link.cut()
-    assert not shell.is_connected
+    await until(lambda: not shell.is_connected)
     await until(lambda: is_clean(host))
 
 

@@ -132,6 +132,8 @@ async def test_a_version_that_may_not_be_the_latest_needs_force(new_data_directo
         with pytest.raises(VmConflictError, match="no host that responds has the latest"):
             await restore(b.parts, force=True)
         assert may_write(cluster.san, "host0")
+        # Before the restore, because that host's service may read the new version at any time.
+        saved = await VersionsClient(a.lvm_host.client(), known.uuid).saved()
         done = await restore(b.parts, version=known.sequence, force=True)
         assert not done["is_latest"]
         # Its guests could still be writing to the volume that this version lacks.
@@ -139,7 +141,6 @@ async def test_a_version_that_may_not_be_the_latest_needs_force(new_data_directo
         assert "locked out" in done["notes"][0]
         restored = LunReader(cluster.san).metadata
         assert restored.views == known.views
-        saved = await VersionsClient(a.lvm_host.client(), known.uuid).saved()
         assert restored.sequence > saved.last_read
 
         async with b.parts.lvm.fencing._shared("san").turns.turn():
