@@ -84,17 +84,15 @@ class VmPower:
         self.hold = ShutdownHold(self._states)
         self.claims = DiskClaims(inventory, tasks, context.hooks, self._states)
         self._missing_locks = MissingLocks(inventory, pools, tasks, self._states)
-        self._stays: dict[VmId, object] = {}
-        """A token for each VM that has had a QEMU here, until the VM leaves this node."""
         inventory.observers.append(self._forget_departed)
 
     def _forget_departed(self, before: Vm | None, after: Vm | None) -> None:
         if before is not None and after is None:
             self._states.apply(before.id, run_state.departed)
-            self._stays.pop(before.id, None)
 
     def _stay_of(self, id: VmId) -> object:
-        return self._stays.setdefault(id, object())
+        self._states.apply(id, run_state.staying, object())
+        return self.state(id).stay
 
     def state(self, id: VmId) -> RunState:
         """Return the run state of a VM. One that this node does not know is stopped."""
@@ -401,7 +399,7 @@ class VmPower:
             await trio.sleep(POLL_INTERVAL_SECONDS)
         vm = self._vm_needing_start(id, run)
         # A VM that has left meanwhile may be back, as by a fail-over after a failed migration.
-        if vm is None or self._stays.get(id) is not stay:
+        if vm is None or self.state(id).stay is not stay:
             return
         if not clean:
             self._states.apply(id, run_state.crashed, clock.wall())

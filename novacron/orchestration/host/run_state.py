@@ -43,6 +43,8 @@ class RunState(Record):
     """The supervised QEMU, in the phases RUNNING and DISKS_ONLY."""
     launches: int = 0
     """How often this node has launched the guest. Only the latest one's exit causes a restart."""
+    stay: object = None
+    """A token from the VM's first QEMU here until it leaves. One that returns gets another."""
     restarts: int = 0
     """The number of automatic restarts since the operator started the VM."""
     last_exit: str | None = None
@@ -154,7 +156,11 @@ def departed(state: RunState) -> RunState:
     Its QEMU may still be exiting. The count of launches stays, so that a restart from before the
     departure cannot take a later launch for its own.
     """
-    return state._replace(restarts=0, last_exit=None, crashed_at=None)
+    return state._replace(stay=None, restarts=0, last_exit=None, crashed_at=None)
+
+
+def staying(state: RunState, token: object) -> RunState:
+    return state._replace(stay=state.stay or token)
 
 
 def waiting_for(state: RunState, why: str, wait: Wait | None = None) -> RunState:
