@@ -7,11 +7,12 @@ causes are read from the world, so that neither a constant nor a decision of the
 from __future__ import annotations
 
 import itertools
+import json
 import math
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from novacron.orchestration.fence.keys import OWNER_PREFIX
+from novacron.orchestration.fence.keys import OWNER_PREFIX, SPEC_PREFIX
 from tests.simulation import facts
 from tests.simulation.workload import LOCAL
 
@@ -52,6 +53,8 @@ class _Watched:
     """The host that has shown that replica."""
     owner: object = None
     """The last host that the voters have named as its owner."""
+    published_holder: str = ""
+    """The id of the node with its replica, by the last spec that the voters have stored."""
     wait: Wait | None = None
     last_wait: str = ""
     waited_at: float = -math.inf
@@ -121,6 +124,8 @@ class Liveness:
             for vm, seen in self._watched.items():
                 if change.key == f"{OWNER_PREFIX}{vm.id}" and change.value:
                     seen.owner = self._world.host(change.value.decode())
+                elif change.key == f"{SPEC_PREFIX}{vm.id}" and change.value:
+                    seen.published_holder = json.loads(change.value).get("holder", "")
 
     def _observe_hosts(self):
         world, now = self._world, self._world.now
@@ -218,7 +223,9 @@ class Liveness:
         if vm.has_replica:
             # Only a round from its current node counts, and a former node gives its copy up.
             owner = seen.owner or seen.host
-            return host is owner or (seen.sender is owner and host.name == seen.holder)
+            is_shown = seen.sender is owner and host.name == seen.holder
+            # A node shows a new replica one commit before the others can use it.
+            return host is owner or (is_shown and host.id == seen.published_holder)
         return host is seen.host or host not in self._workload.cordoned
 
     def _stops_of_holders(self, vm, seen):

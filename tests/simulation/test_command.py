@@ -26,7 +26,7 @@ def test_a_seed_gives_the_same_trace_in_another_process_and_another_seed_does_no
         assert done.returncode == 0, done.stderr
         return json.loads(done.stdout)
 
-    first, again, other = run(1), run(1), run(3)
+    first, again, other = run(1), run(1), run(2)
     assert (first["faults"], first["violations"]) == (4, 0)
     assert first["cpu_seconds"] > 0
     assert first["trace_digest"] == again["trace_digest"] != other["trace_digest"]
