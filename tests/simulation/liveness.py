@@ -125,7 +125,8 @@ class Liveness:
                 if change.key == f"{OWNER_PREFIX}{vm.id}" and change.value:
                     seen.owner = self._world.host(change.value.decode())
                 elif change.key == f"{SPEC_PREFIX}{vm.id}" and change.value:
-                    seen.published_holder = json.loads(change.value).get("holder", "")
+                    spec = json.loads(change.value)
+                    seen.published_holder = spec.get("holder") or spec.get("newer_holder", "")
 
     def _observe_hosts(self):
         world, now = self._world, self._world.now
