@@ -243,8 +243,8 @@ def test_waits_that_no_time_ends_show_none():
         for node in dead:
             node.kill(host=True)
         await trio.sleep(20)
-        assert shown_wait(asked.failover, dead[0]) == ("silent_nodes", None)
-        assert shown_wait(asked.failover, dead[0], is_owner=False) == ("task", None)
+        assert shown_wait(asked.failover, dead[0]) == ("silent_nodes", None, "")
+        assert shown_wait(asked.failover, dead[0], is_owner=False) == ("task", None, "")
         assert (await judge_as_off(world, dead[0])).has_frozen
         for node in dead:
             nursery.start_soon(node.boot)

@@ -19,6 +19,9 @@ class UnmappingWriters(Writers):
         self._group, self._vm_id = group, vm_id
         self._writers = group.writers(vm_id)
 
+    def as_owner(self, vm: Vm) -> contextlib.AbstractAsyncContextManager[None]:
+        return self._writers.as_owner(vm)
+
     async def fence_other_nodes(self, vm: Vm) -> None:
         await self._writers.fence_other_nodes(vm)
 
