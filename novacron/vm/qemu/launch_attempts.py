@@ -31,25 +31,26 @@ async def check_not_ending(launcher: Launcher, id: str, name: str) -> None:
 
 
 async def launch_with_retry(launcher: Launcher, launch: Launch, deadline: Deadline | None) -> Child:
-    """Start QEMU through the launcher; kill a stuck launch and retry once."""
+    """Start QEMU through the launcher, and repeat a launch that the watchdog has frozen.
 
-    async def with_deadline() -> Launch:
-        return launch._replace(deadline=await deadline()) if deadline else launch
-
-    first = await with_deadline()
-    try:
-        if (child := await _start_unless_frozen(launcher, first)) is not None:
-            return child
-        await kill_and_wait(launcher, launch.id)
-    except VmUnresponsiveError:
-        with contextlib.suppress(VmError):
-            await kill_stuck_launch(launcher, launch.id)
-        raise
-    except VmConflictError:
-        # Left by a start that was cancelled, or by an earlier run of the node.
-        if not await kill_stuck_launch(launcher, launch.id):
+    The repeats end with this node's lease, because *deadline* then raises.
+    """
+    is_first = True
+    while True:
+        attempt = launch._replace(deadline=await deadline()) if deadline else launch
+        try:
+            if (child := await _start_unless_frozen(launcher, attempt)) is not None:
+                return child
+            await kill_and_wait(launcher, launch.id)
+        except VmUnresponsiveError:
+            with contextlib.suppress(VmError):
+                await kill_stuck_launch(launcher, launch.id)
             raise
-    return await launcher.start(await with_deadline())
+        except VmConflictError:
+            # Left by a start that was cancelled, or by an earlier run of the node.
+            if not (is_first and await kill_stuck_launch(launcher, launch.id)):
+                raise
+        is_first = False
 
 
 async def _start_unless_frozen(launcher: Launcher, launch: Launch) -> Child | None:
