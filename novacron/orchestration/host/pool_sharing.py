@@ -96,6 +96,6 @@ class PoolSharing:
             {pool.name for pool in self._pools.all()} & {request.pool}
         )
         # The peer would take a search that has failed for proof of a copy, and refuse fail-overs.
-        if request.pool in failures and not found:
+        if request.pool in failures:
             raise failures[request.pool]
         return ProbeResponse(pools=tuple(sorted(found)))
