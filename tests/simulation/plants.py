@@ -22,6 +22,7 @@ from novacron.orchestration.host.claim_rules import keeps_failover, yields_to_fa
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.vms.shared_volumes import SharedVolumes
+from novacron.vm.qemu.guest import Guest
 from tests.model.cluster import plants as of_model
 from tests.model.plants import _nothing, _replace
 
@@ -182,6 +183,21 @@ def snapshot_raises():
     _replace(SharedVolumes, "publish", None)
 
 
+def stop_hangs():
+    """A node that stops waits for a QEMU that nothing watches any more, as it did during a start."""
+    supervise = Guest.supervise
+
+    async def and_wait_for_exit(self):
+        try:
+            await supervise(self)
+        except BaseException:
+            with trio.CancelScope(shield=True):
+                await self.ended.wait()
+            raise
+
+    _replace(Guest, "supervise", and_wait_for_exit)
+
+
 PLANTS = {
     plant.put.__name__: plant
     for plant in (
@@ -212,5 +228,6 @@ PLANTS = {
         Plant(recovery_starts_nothing, ("confirmation",), ("power_cut",)),
         Plant(snapshot_hangs, ("hung task",), ("jump_clock", "snapshot")),
         Plant(snapshot_raises, ("exception",), ("jump_clock", "snapshot")),
+        Plant(stop_hangs, ("exit",), ("stop_node",)),
     )
 }
