@@ -34,6 +34,8 @@ FAILS_OVER = {"on_node_loss": "restart", "disk_bytes": 2 * MIB}
 def _shorter_waits(monkeypatch):
     seconds = {"CHECK": 1.0, "FAULT": 3.0, "STEADY": 1.0, "RECOVERY": 6.0, "START": 0.0}
     seconds["MIGRATION_RETRY"] = seconds["GRACE"] = 0.0
+    # QEMU's open files do not hang here, so a firmware's late reads would end the outage.
+    seconds["READS"] = 0.0
     for module in (core, relocation, service, watch, witness):
         for name, value in seconds.items():
             if hasattr(module, f"{name}_SECONDS"):
@@ -149,7 +151,6 @@ async def test_a_vm_restarts_elsewhere_when_its_mount_hangs_and_late_writes_miss
             ["local", "plain"],
             set(),
         )
-        # The check that hung has read an empty identity, which may show until the next one.
         await until(lambda: not (state(a, "plain")["why"] or service.CUT_OFF.values), "no note")
 
 
