@@ -7,12 +7,11 @@ causes are read from the world, so that neither a constant nor a decision of the
 from __future__ import annotations
 
 import itertools
-import json
 import math
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from novacron.orchestration.fence.keys import OWNER_PREFIX, SPEC_PREFIX
+from novacron.orchestration.fence.keys import OWNER_PREFIX
 from tests.simulation import facts
 from tests.simulation.workload import LOCAL
 
@@ -48,13 +47,11 @@ class _Watched:
     """Where its guest has last run."""
     is_protected: bool = False
     holder: str = ""
-    """The node with its replica."""
+    """The node with its replica, when it was last shown as protected."""
     sender: object = None
     """The host that has shown that replica."""
     owner: object = None
     """The last host that the voters have named as its owner."""
-    published_holder: str = ""
-    """The id of the node with its replica, by the last spec that the voters have stored."""
     wait: Wait | None = None
     last_wait: str = ""
     waited_at: float = -math.inf
@@ -124,9 +121,6 @@ class Liveness:
             for vm, seen in self._watched.items():
                 if change.key == f"{OWNER_PREFIX}{vm.id}" and change.value:
                     seen.owner = self._world.host(change.value.decode())
-                elif change.key == f"{SPEC_PREFIX}{vm.id}" and change.value:
-                    spec = json.loads(change.value)
-                    seen.published_holder = spec.get("holder") or spec.get("newer_holder", "")
 
     def _observe_hosts(self):
         world, now = self._world, self._world.now
@@ -174,11 +168,11 @@ class Liveness:
         is_kept = operation and operation.vm is vm and operation.kind in KEEP_FAILOVER
         if not shown["exposed"]:
             seen.is_protected = True
+            seen.holder, seen.sender = (shown["replica"] or {}).get("node"), seen.host
             if self._stopped_at.get(seen.host, (0, None))[1] is not seen.host.boot:
                 self._stopped_at.pop(seen.host, None)
         elif not is_kept or (vm.has_replica and operation.kind == "migrate"):
             seen.is_protected = False
-        seen.holder, seen.sender = (shown["replica"] or {}).get("node"), seen.host
 
     def _judge(self, vm, seen):
         now = self._world.now
@@ -224,9 +218,7 @@ class Liveness:
         if vm.has_replica:
             # Only a round from its current node counts, and a former node gives its copy up.
             owner = seen.owner or seen.host
-            is_shown = seen.sender is owner and host.name == seen.holder
-            # A node shows a new replica one commit before the others can use it.
-            return host is owner or (is_shown and host.id == seen.published_holder)
+            return host is owner or (seen.sender is owner and host.name == seen.holder)
         return host is seen.host or host not in self._workload.cordoned
 
     def _stops_of_holders(self, vm, seen):

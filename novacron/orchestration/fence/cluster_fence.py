@@ -67,6 +67,8 @@ class ClusterFence:
         """Ids of the VMs that other nodes may take over."""
         self.withdrawn_by: dict[VmId, str] = {}
         """By VM id: the id of the last task that has suspended its fail-over."""
+        self.published_holders: dict[VmId, str] = {}
+        """By VM id: the node with its replica, by the last spec that this node has published."""
         self.engine: Failover | None = None
         self._connected = trio.Event()
         self.too_large: dict[VmId, str] = {}
@@ -78,6 +80,7 @@ class ClusterFence:
     def _forget_departed(self, before: Vm | None, vm: Vm | None) -> None:
         if before is not None and vm is None:
             self.withdrawn_by.pop(before.id, None)
+            self.published_holders.pop(before.id, None)
 
     def _note_record_size(self, before: Vm | None, vm: Vm | None) -> None:
         """Track the VMs that an earlier release, an import or a restore stored too large."""
@@ -195,11 +198,16 @@ class ClusterFence:
             return why
         if why := self.too_large.get(vm.id, ""):
             return why
-        if vm.replicate_seconds and not self._replication.record_of_vm(vm.id).holder:
+        holder = self._replication.holder(vm.id) if vm.replicate_seconds else None
+        if holder == "":
             return "no other node has a replica of the VM yet"
         if self.engine is None:
             return "this node is not connected to a cluster"
-        return self.engine.why_unavailable() or self.engine.why_unprotected(vm.id)
+        if why := self.engine.why_unavailable() or self.engine.why_unprotected(vm.id):
+            return why
+        if holder and holder != self.published_holders.get(vm.id):
+            return "the voters have not yet recorded which node has the VM's replica"
+        return ""
 
     def fencing_of(self, vm: Vm) -> FenceVerdict | None:
         return self.guards.fencing_of(vm)

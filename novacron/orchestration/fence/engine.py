@@ -421,6 +421,7 @@ class Failover:
             token = await self.apply_change(claim)
             if token is not None:
                 self._owned[id], self._published[id] = token, described
+                self.publisher.on_published(id, described)
                 self.notify_settled()
 
     async def release_vm(self, id: VmId, name: str) -> None:

@@ -257,6 +257,17 @@ class HostedVms:
             fence=self._fence.guards.promise(vm) if pools else None,
         ).encode()
 
+    def note_published(self, id: VmId, spec: bytes) -> None:
+        """Record which node may take the VM over from its replica, now that *spec* is stored."""
+        if (vm := self._inventory.vms.get(id)) is None:
+            return
+        before = self._fence.published_holders.pop(id, "")
+        if vm.replicate_seconds and (holder := Description.decode(spec).holder):
+            self._fence.published_holders[id] = holder
+            if holder != before:
+                # Pages list the VM anew at an event, and the next round may be days away.
+                self._events.publish("vm", id, vm.name)
+
     def failover_obstacle(self, vm: Vm) -> str:
         return failover_blocker(vm, self._inventory.images, self._pools.all())
 

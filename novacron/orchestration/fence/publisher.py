@@ -74,6 +74,8 @@ class Publisher:
         self._wakeup = trio.Event()
         self._changed: set[VmId] = set()
         self._reconciled = trio.lowlevel.ParkingLot()
+        self.on_published: Callable[[VmId, bytes], None] = lambda id, spec: None
+        """Called once a quorum has stored the spec of a VM that this node has."""
 
     def notify_changed(self, ids: Collection[VmId] | None = None) -> None:
         """Schedule the changed local VMs for reconciliation; None means all of them."""
@@ -151,6 +153,7 @@ class Publisher:
                 partial(self._owners.commit_as_owner, id, token, description)
             ):
                 self._published[id] = described
+                self.on_published(id, described)
 
     async def publish_now(self, id: VmId, name: str) -> bool:
         """Return whether no node can take the VM over with an earlier spec. Raises NovaCronError."""

@@ -139,6 +139,7 @@ class FenceServices(FeatureServices):
         # Or VMs that an earlier engine has reported frozen would never be reported resumed.
         engine.is_frozen = self.fence.engine is not None and self.fence.engine.is_frozen
         service.server.on_commit = engine.detector.note_revision
+        engine.publisher.on_published = self.hosted.note_published
         self.fence.connect(engine)
         if self._context.view.state is NodeState.STOPPING:
             await engine.leave()  # The drain found no engine to tell.

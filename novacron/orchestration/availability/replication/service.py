@@ -365,8 +365,11 @@ class Replication:
     async def _remove_stale_replicas(self, id: VmId) -> None:
         """Remove the replica from all nodes but its holder; unreachable ones are retried later."""
         known, seen = {node.id for node in self._peers.all_nodes()}, self._peers.round_trips()
-        if self._status.holder(id):
+        if holder := self._status.holder(id):
             await self.replica_store.remove(id)
+            if (vm := self._vms.get(id)) and self._status.record_of_vm(id).nodes != {holder}:
+                # Until the spec names the new holder, a fail-over needs the former one's replica.
+                await self._fence.share(vm)
         for node in self._status.record_of_vm(id).nodes - {self._status.holder(id)}:
             if node in seen:
                 await DROP.call(self._peers, node, ReplicaRef(id=id))
