@@ -45,6 +45,8 @@ def list_remote_vms(
     for vm in stranded:
         # Its node's last report also has its addresses and the age of its replica.
         listed = found[vm["id"]] = {**found.get(vm["id"], vm), "why": vm["why"], "stranded": True}
+        if exposed := vm.get("exposed"):
+            listed["exposed"] = listed.get("exposed") or exposed
         listed.pop("failover_wait", None)
         if "failover_wait" in vm:
             listed["failover_wait"] = vm["failover_wait"]

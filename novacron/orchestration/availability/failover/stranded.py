@@ -48,6 +48,8 @@ class _Wait(Record):
     cause: str = ""
     """The same without naming the VM; empty if the wait ends by itself."""
     shown: Wait | None = None
+    needs_taker: bool = False
+    """Whether the VM's replica has become its only disks, on a node that is silent too."""
 
     @property
     def long_lease_end(self) -> float | None:
@@ -59,6 +61,11 @@ class _Outlook(Record):
     """On Trio's clock."""
     waits: Mapping[VmId, _Wait]
     outcomes: Mapping[VmId, FailoverOutcome]
+
+
+def _moves_by_replica(record: VmRecord) -> bool:
+    """Return whether a node that owns the VM in place of the record's has it from its replica."""
+    return record.replicated and record.destination is None
 
 
 class StrandedVms:
@@ -242,7 +249,9 @@ class StrandedVms:
         for id, vm in listed.items():
             record, outcome = records[id], outcomes.get(id, FailoverOutcome())
             wait = waits.get(id, _Wait("fail-over is not enabled", "it is not enabled"))
-            if record.obstacle:
+            if wait.needs_taker:
+                waiting, vm["exposed"] = wait.why, wait.cause
+            elif record.obstacle:
                 waiting = f"no other node can run the VM: {record.obstacle}"
             elif outcome.node:
                 waiting = f"the VM is about to fail over to {outcome.node}"
@@ -283,7 +292,7 @@ class StrandedVms:
                 id,
                 record.name,
                 "imminent" if outcome.node or wait.why else "pending",
-                is_recoverable=not record.obstacle,
+                is_recoverable=not (record.obstacle or wait.needs_taker),
                 replica_node=holder or None,
             )
             if record.spec.get("wanted") != "running":
@@ -329,10 +338,10 @@ class StrandedVms:
         """Return what each fail-over VM waits for, and where those that are free would go."""
         protected = {id: record for id, record in records.items() if record.fails_over}
         owners = await self._read_owners() if protected else None
-        by_owner: dict[tuple[str, str | None], _Wait] = {}
+        by_owner: dict[tuple[str, str | None, bool], _Wait] = {}
         waits, free = {}, []
         for id, record in protected.items():
-            key = record.node, owners.get(id) if owners else None
+            key = record.node, owners.get(id) if owners else None, _moves_by_replica(record)
             if key not in by_owner:
                 by_owner[key] = self._why_no_takeover(id, record, owners)
             waits[id] = by_owner[key]
@@ -402,9 +411,14 @@ class StrandedVms:
             why = "fail-over waits while nodes return from an outage or overload"
             seconds = engine.detector.awaited_seconds_left(owner)
             return _Wait(why, why, timed_wait("returning_nodes", seconds))
-        if not owner or owner in engine.detector.failed_nodes():
+        is_lost, lease = owner in engine.detector.failed_nodes(), engine.detector.lease_wait(owner)
+        if (is_lost or lease) and owner not in ("", record.node) and _moves_by_replica(record):
+            taker = self._catalog.name_of(owner)
+            why = f"{taker} took the VM over from its replica, and is down too"
+            return _Wait(f"{why}; only {taker} can run the VM", why, needs_taker=True)
+        if not owner or is_lost:
             return _Wait()
-        if (lease := engine.detector.lease_wait(owner)) is None:
+        if lease is None:
             is_same = owner == record.node
             return _Wait(_LEASE_RENEWED, shown=Wait("lease")) if is_same else _Wait(BEING_TAKEN)
         if not lease.is_long:

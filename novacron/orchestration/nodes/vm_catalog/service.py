@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from novacron.cluster.state.store import VM_OWNER_PREFIX
 from novacron.errors import NovaCronError
 from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.frame.controller import Controller
@@ -290,6 +291,10 @@ class VmCatalog:
         has_disks, newer = (
             await self._inspect_pool(id, pool, handed_over=handed_over) if pool else (False, None)
         )
+        # The node that has taken it may be lost before it publishes a record of its own.
+        is_taken = (
+            record is not None and not handed_over and await self._is_replica_taken(id, record)
+        )
         if id in self._inventory.vms:
             return
         self._latest.pop(id, None)
@@ -306,7 +311,7 @@ class VmCatalog:
             node, name = record.destination
             moved = {"node": node, "node_name": name, "spec": record.spec | {"move": None}}
             successor = record.model_copy(update=moved | {"generation": 0}).for_shared_state()
-        elif has_disks or (departed is None and record.holder):
+        elif has_disks or is_taken or (departed is None and record.holder):
             successor = record.model_copy(update={"missing": True}).for_shared_state()
 
         def replace_departed_vm_record(old: VmRecord | None) -> VmRecord | None:
@@ -322,6 +327,12 @@ class VmCatalog:
             self.cluster.publish(VMS, id, replace_departed_vm_record)
         else:
             self._publish_record_change(id, replace_departed_vm_record)
+
+    async def _is_replica_taken(self, id: VmId, record: VmRecord) -> bool:
+        """Return whether a departed VM lives on from its replica. Raises StateError."""
+        if not (record.replicated and record.fails_over) or self.cluster.service is None:
+            return False
+        return await self.cluster.service.store.get(VM_OWNER_PREFIX + id) is not None
 
     async def _inspect_pool(
         self, id: str, pool: str, *, handed_over: bool
