@@ -29,6 +29,8 @@ RESTART_INTERVAL_SECONDS = 300.0
 NO_HOST = "no fit host"
 SECOND_RESTART = "a second restart"
 """Neither is a wait of a fail-over, so only the VM's reason shows them."""
+PASSING = {"lease", "returning_nodes", "locks"}
+"""The world knows only a bound of these waits, so the VM may wait for its start order already."""
 KEEP_FAILOVER = {"clone", "backup", "export", "snapshot", "delete_snapshot", "migrate"}
 """A running VM stays protected during these operations, whatever its node shows meanwhile."""
 
@@ -55,6 +57,8 @@ class _Watched:
     wait: Wait | None = None
     last_wait: str = ""
     waited_at: float = -math.inf
+    held_at: float = -math.inf
+    """The end of its last other wait, which that for the start order follows."""
 
 
 class Liveness:
@@ -177,6 +181,10 @@ class Liveness:
     def _judge(self, vm, seen):
         now = self._world.now
         if wait := self._find_wait(vm, seen):
+            seen.held_at = now
+        if (wait is None or wait.kind in PASSING) and self._awaits(vm.after, seen):
+            wait = Wait("start_order")
+        if wait:
             seen.waited_at, seen.last_wait = now, wait.kind
         seen.wait = wait
         if now - max(seen.ran_at, seen.waited_at) > LIMIT_SECONDS:
@@ -202,8 +210,6 @@ class Liveness:
             return wait
         if self._awaits_second_restart(vm):
             return Wait(SECOND_RESTART, has_end=False)
-        if vm.after is not None and self._awaits(vm.after, seen):
-            return Wait("start_order")
         if now < self._silent_at + LEASE_SECONDS:
             return Wait("lease")
         if self._awaits_returning_nodes(seen):
@@ -259,8 +265,9 @@ class Liveness:
         )
 
     def _awaits(self, other, seen):
-        is_coming = other.should_run is not False and self.is_down(other)
-        return is_coming and self._world.now < seen.ran_at + LEASE_SECONDS + START_ORDER_SECONDS
+        is_coming = other is not None and other.should_run is not False and self.is_down(other)
+        since = max(seen.ran_at + LEASE_SECONDS, seen.held_at)
+        return is_coming and self._world.now < since + START_ORDER_SECONDS
 
     def _awaits_returning_nodes(self, seen):
         now, nodes = self._world.now, len(self._world.hosts)
