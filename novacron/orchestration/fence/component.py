@@ -29,6 +29,7 @@ class Fencing(Feature["FenceServices"]):
         self._provide(orchestration.hooks.leases, lambda services: services.fence)
         self._provide(orchestration.hooks.ownership, lambda services: services.ownership)
         self._provide(orchestration.hooks.quorum_check, lambda services: services.quorum.confirm)
+        self._provide(orchestration.hooks.start_order, lambda services: services.start_order.wait)
         self._provide(orchestration.hooks.before_task, lambda services: services.before_task)
 
     async def is_needed_by_running_vms(self) -> bool:

@@ -1,4 +1,4 @@
-"""Holds back a VM that was taken over until the VMs in its ``after`` are ready, on whichever node."""
+"""Holds back a VM that fails over until the VMs in its ``after`` are ready, on whichever node."""
 
 from __future__ import annotations
 
@@ -77,6 +77,7 @@ class StartOrder:
         """
         if (vm := self._inventory.vms.get(id)) is None or not vm.after:
             return []
+        await self._update_catalog()
         pending, missed, shown = self._prerequisites(vm), [], ""
         wait = timed_wait("start_order", self._timeout_seconds)
         try:
@@ -90,8 +91,12 @@ class StartOrder:
                     if not pending:
                         break
                     why = f"waiting for {', '.join(sorted(pending.values()))} to be ready"
-                    if shown != (shown := why):
+                    # Each time: another automatic start of the VM may have cleared it.
+                    if self._power.state(id).is_launching:
+                        self._power.report_waiting(id, "")
+                    else:
                         self._power.report_waiting(id, why, wait)
+                    if shown != (shown := why):
                         self._events.publish("vm", id, vm.name, state="stopped", why=why)
                         progress(why)
                     await trio.sleep(POLL_SECONDS)
@@ -109,7 +114,15 @@ class StartOrder:
         vm = self._inventory.vms.get(before.id)
         if vm is None or vm.generation != before.generation:
             return False
-        return vm.wanted == "running" and self._power.state(vm.id).is_stopped
+        # Neither a QEMU that only opens the disks counts, nor one from an earlier stay.
+        return vm.wanted == "running" and not self._power.state(vm.id).has_run
+
+    async def _update_catalog(self) -> None:
+        """A node that has just started has the catalog of its last run."""
+        if (cluster := self._catalog.cluster).started is not None:
+            with contextlib.suppress(NovaCronError), trio.move_on_after(RESPONSE_SECONDS):
+                await cluster.wait_synchronized()
+                await cluster.refresh()
 
     def _prerequisites(self, vm: Vm) -> dict[VmId, str]:
         """Return the names of the VMs in ``after`` by id. Those that were deleted are left out."""
@@ -164,9 +177,10 @@ class StartOrder:
             # A recovery holds the VM before it has a record.
             return "starting" if vm is None and self._tasks.busy(id) else "absent"
         if vm.wanted != "running":
-            return "stays off"
+            # Without a lease, this record may be older than the spec that another node starts.
+            return "stays off" if self._power.fence.has_lease(vm) else "absent"
         guest = self._power.state(id).running_guest
-        if guest is None or guest.state != "running" or self._may_restart_elsewhere(vm):
+        if guest is None or guest.state != "running" or await self._may_restart_elsewhere(vm):
             return "starting"
         # As at a boot, a VM counts as ready after that time, whatever its check says.
         if vm.ready == "started" or clock.wall() - guest.started_at >= self._timeout_seconds:
@@ -176,14 +190,23 @@ class StartOrder:
                 return "ready"
         return "starting"
 
-    def _may_restart_elsewhere(self, vm: Vm) -> bool:
+    async def _may_restart_elsewhere(self, vm: Vm) -> bool:
         """Return whether a VM that seems to run is on a host without a lease, its pool or its link."""
         try:
-            self._power.fence.deadline(vm.id, vm.name)
+            if self._power.fence.deadline(vm.id, vm.name) is None:
+                outages = self._outages.loaded
+                is_hit = outages is not None and bool(outages.note_on(vm.id))
+                return is_hit and vm.on_node_loss == "restart"
         except VmUnavailableError:
             return True
-        outages = self._outages.loaded
-        return vm.on_node_loss == "restart" and outages is not None and bool(outages.note_on(vm.id))
+        with trio.move_on_after(RESPONSE_SECONDS / 2):
+            try:
+                # A node that starts thaws its VMs before it has looked at their pools.
+                outages = await self._outages.use()
+            except VmUnavailableError:
+                return False  # Nothing would move the VM.
+            return await outages.may_lack_something(vm) or not self._power.fence.has_lease(vm)
+        return True
 
 
 def _expected_of(record: VmRecord) -> Readiness:

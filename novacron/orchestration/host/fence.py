@@ -226,6 +226,10 @@ class Fence:
         """Wait until it is known whether this node owns the VM."""
         await (await self._hook.use()).wait_settled(id)
 
+    async def wait_for_start_order(self, id: VmId) -> None:
+        """Wait for a limited time until the VMs that it starts after are ready, on whichever node."""
+        await (await self._hooks.start_order.use())(id)
+
     async def share(self, vm: Vm) -> None:
         """Wait until the saved *vm* is in the cluster state. Raises VmUnavailableError."""
         await (await self._hook.use()).share(vm)

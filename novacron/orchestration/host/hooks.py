@@ -303,6 +303,8 @@ class Outages(Protocol):
 
     def why_unfit(self, vm: Vm) -> str: ...
 
+    async def may_lack_something(self, vm: Vm) -> bool: ...
+
     async def why_lacking(self, resources: Sequence[tuple[str, str]]) -> str: ...
 
 
@@ -367,6 +369,7 @@ class Hooks:
         self.leases: Hook[Leases] = Hook()
         self.ownership: Hook[Ownership] = Hook()
         self.quorum_check: Hook[Callable[[Vm], Awaitable[None]]] = Hook()
+        self.start_order: Hook[Callable[[VmId], Awaitable[object]]] = Hook()
         self.before_task: Hook[Callable[[Task], Awaitable[None]]] = Hook()
         # nodes
         self.vm_names: Hook[ClusterVmNames] = Hook()

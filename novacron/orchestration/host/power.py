@@ -84,11 +84,13 @@ class VmPower:
         self.hold = ShutdownHold(self._states)
         self.claims = DiskClaims(inventory, tasks, context.hooks, self._states)
         self._missing_locks = MissingLocks(inventory, pools, tasks, self._states)
-        inventory.observers.append(self._forget_departed)
+        inventory.observers.append(self._forget_former_stay)
 
-    def _forget_departed(self, before: Vm | None, after: Vm | None) -> None:
+    def _forget_former_stay(self, before: Vm | None, after: Vm | None) -> None:
         if before is not None and after is None:
             self._states.apply(before.id, run_state.departed)
+        elif before is None and after is not None:
+            self._states.apply(after.id, run_state.registered)
 
     def _stay_of(self, id: VmId) -> object:
         self._states.apply(id, run_state.staying, object())
@@ -446,6 +448,7 @@ class VmPower:
         self, id: VmId, run: int, slots: trio.CapacityLimiter
     ) -> bool:
         """Start a VM once nothing blocks it; return False if it no longer needs starting."""
+        had_turn: Vm | None = None
         try:
             while True:
                 if (vm := self._vm_needing_start(id, run)) is not None:
@@ -453,11 +456,15 @@ class VmPower:
                     await self._pools.probe_new_servers(pools_of(vm, self._inventory.images))
                     if vm.has_late_writes and not self._report_if_blocked(vm):
                         await self.fence.shut_out_late_writes(id)  # It can take hours.
+                    elif self._awaits_turn(vm, had_turn) and not self._report_if_blocked(vm):
+                        await self.fence.wait_for_start_order(id)
+                        had_turn = vm
                 async with slots:
                     vm = self._vm_needing_start(id, run)
                     if vm is None:
                         return False
-                    if not (self._report_if_blocked(vm) or vm.has_late_writes):
+                    is_early = vm.has_late_writes or self._awaits_turn(vm, had_turn)
+                    if not (self._report_if_blocked(vm) or is_early):
                         # The pool may have become unavailable since it was polled.
                         with (
                             self._states.during(
@@ -471,6 +478,16 @@ class VmPower:
                 await trio.sleep(POLL_INTERVAL_SECONDS)
         finally:
             self.report_waiting(id, "")
+
+    def _awaits_turn(self, vm: Vm, had_turn: Vm | None) -> bool:
+        """Return whether this start may complete a fail-over, whose own start a restart has lost."""
+        if had_turn is not None and had_turn.generation == vm.generation:
+            return False
+        return self.keeps_order_across_nodes(vm)
+
+    def keeps_order_across_nodes(self, vm: Vm) -> bool:
+        """Return whether an automatic start of *vm* waits for its ``after`` on whichever node."""
+        return bool(vm.after) and vm.on_node_loss == "restart" and not self.state(vm.id).has_run
 
     def _vm_needing_start(self, id: VmId, run: int) -> Vm | None:
         """Return the VM if it should be running and has not started since launch number *run*."""

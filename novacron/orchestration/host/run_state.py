@@ -45,6 +45,8 @@ class RunState(Record):
     """How often this node has launched the guest. Only the latest one's exit causes a restart."""
     stay: object = None
     """A token from the VM's first QEMU here until it leaves. One that returns gets another."""
+    has_run: bool = False
+    """Whether the guest has run here since the VM came to this node, or the node started."""
     restarts: int = 0
     """The number of automatic restarts since the operator started the VM."""
     last_exit: str | None = None
@@ -99,7 +101,7 @@ def end_launch(state: RunState) -> RunState:
 
 def launched(state: RunState, guest: Guest) -> RunState:
     """Record a new QEMU for the guest. That calls off the restarts that earlier exits began."""
-    return state._replace(phase=Phase.RUNNING, guest=guest, launches=state.launches + 1)
+    return adopted(state, guest)._replace(launches=state.launches + 1)
 
 
 def opened_disks(state: RunState, guest: Guest) -> RunState:
@@ -109,7 +111,7 @@ def opened_disks(state: RunState, guest: Guest) -> RunState:
 
 def adopted(state: RunState, guest: Guest) -> RunState:
     """Record a QEMU that was running before the node supervised it."""
-    return state._replace(phase=Phase.RUNNING, guest=guest)
+    return state._replace(phase=Phase.RUNNING, guest=guest, has_run=True)
 
 
 def exited(state: RunState, reason: str, ran_seconds: float) -> RunState:
@@ -156,7 +158,12 @@ def departed(state: RunState) -> RunState:
     Its QEMU may still be exiting. The count of launches stays, so that a restart from before the
     departure cannot take a later launch for its own.
     """
-    return state._replace(stay=None, restarts=0, last_exit=None, crashed_at=None)
+    return state._replace(stay=None, has_run=False, restarts=0, last_exit=None, crashed_at=None)
+
+
+def registered(state: RunState) -> RunState:
+    """Forget a launch that has ended only after the VM's last departure."""
+    return state._replace(has_run=False)
 
 
 def staying(state: RunState, token: object) -> RunState:

@@ -137,6 +137,9 @@ class Autostart:
     async def _wait_for_dependencies(self, vm: Vm, ready: dict[VmId, trio.Event]) -> None:
         """Wait until the VMs in ``vm.after`` are ready; a timeout ends a cycle or a stuck wait."""
         others = [one for one in self._inventory.vms.values() if one.name in vm.after]
+        if self._power.keeps_order_across_nodes(vm):
+            # Its start waits for the rest, and would take these for VMs that stay off.
+            others = [one for one in others if one.id in self._always and one.wanted != "running"]
         with stalls.move_on_after(self._settings.ready_timeout) as scope:
             for other in others:
                 if other.id in ready and other.id != vm.id:

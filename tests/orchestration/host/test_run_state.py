@@ -50,7 +50,8 @@ def test_a_failed_launch_leaves_the_state_as_it_was():
 )
 def test_an_exit_is_recorded_and_a_long_uptime_resets_the_back_off(ran_seconds, restarts):
     after = steps.exited(steps.launched(CRASHED_TWICE, QEMU), "shut down", ran_seconds)
-    assert after == RunState(launches=4, restarts=restarts, last_exit="shut down", crashed_at=5.0)
+    history = {"restarts": restarts, "last_exit": "shut down", "crashed_at": 5.0}
+    assert after == RunState(launches=4, has_run=True, **history)
 
 
 def test_a_qemu_that_only_opened_the_disks_leaves_no_trace():

@@ -130,6 +130,13 @@ class HostOutages:
         lost = links & self._lost_resources()
         return self._describe(sorted(one for one in lost if outages[one].is_only_here(now)))
 
+    async def may_lack_something(self, vm: Vm) -> bool:
+        """Check the VM's pools and links now: an outage shows only once it has lasted."""
+        if self.note_on(vm.id) or not self._witness.is_running:
+            return True
+        findings = await self._witness.testify(self.checks.needs_of(vm))
+        return any(one.state == "lost" for one in findings)
+
     async def why_lacking(self, resources: Sequence[tuple[str, str]]) -> str:
         """Check resources, given by kind and name; return why one does not work on this host."""
         if unknown := {kind for kind, _ in resources}.difference(get_args(Kind)):

@@ -26,6 +26,10 @@ class Witness:
         self._running: dict[Resource, _Check] = {}
         self._nursery: trio.Nursery | None = None
 
+    @property
+    def is_running(self) -> bool:
+        return self._nursery is not None
+
     async def run(self) -> None:
         try:
             async with trio.open_nursery() as self._nursery:
