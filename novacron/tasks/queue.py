@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -92,6 +92,20 @@ class TaskContext:
     async def commit(self, *changes: Change, result: Mapping[str, Any] | None = None) -> None:
         """Atomically apply *changes*, mark the task done and discard its undo steps."""
         await self._tasks._mark_task_ended(self._entry, "done", changes, result=result or {})
+
+    @contextlib.contextmanager
+    def committing(self, result: Mapping[str, Any]) -> Iterator[Callable[..., Awaitable[None]]]:
+        """Yield a :meth:`commit` after which the task shows as running until the block ends."""
+        stored: list[Task] = []
+
+        async def commit(*changes: Change) -> None:
+            stored.append(await self._tasks._store_end(self._entry, "done", changes, result=result))
+
+        try:
+            yield commit
+        finally:
+            if stored:
+                self._tasks._show_end(self._entry, stored[0])
 
 
 Arguments = TypeVar("Arguments", bound=TaskArguments)

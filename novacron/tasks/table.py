@@ -165,10 +165,16 @@ class TaskTable:
     async def _save_task(
         self, entry: TaskEntry, task: Task, changes: Iterable[Change] = ()
     ) -> None:
+        await self._store_task(task, changes)
+        self._show_task(entry, task)
+
+    async def _store_task(self, task: Task, changes: Iterable[Change]) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()
         # Once a commit is stored, a cancellation must not make the task roll back.
         with trio.CancelScope(shield=True):
             await self._records.apply(*changes, self._task_to_db_record(task))
+
+    def _show_task(self, entry: TaskEntry, task: Task) -> None:
         entry.task = task
         if task.state in ENDED and not task.undo:
             self._unfinished.pop(task.id, None)
@@ -183,6 +189,18 @@ class TaskTable:
         error: dict[str, str] | None = None,
         result: Mapping[str, Any] | None = None,
     ) -> None:
+        task = await self._store_end(entry, state, changes, error=error, result=result)
+        self._show_end(entry, task)
+
+    async def _store_end(
+        self,
+        entry: TaskEntry,
+        state: str,
+        changes: Iterable[Change],
+        *,
+        error: dict[str, str] | None = None,
+        result: Mapping[str, Any] | None = None,
+    ) -> Task:
         if state != "done" and (effect := entry.task.lasting_effect):
             state, error = "failed", failures.with_lasting_effect(error, effect)
         ended: dict[str, Any] = {
@@ -193,10 +211,13 @@ class TaskTable:
         }
         if state == "done":
             ended["undo"] = ()
-        await self._save_task(
-            entry, entry.task.model_copy(update=ended), [*changes, *self._prune_history()]
-        )
-        if error is not None:
+        task = entry.task.model_copy(update=ended)
+        await self._store_task(task, [*changes, *self._prune_history()])
+        return task
+
+    def _show_end(self, entry: TaskEntry, task: Task) -> None:
+        self._show_task(entry, task)
+        if (error := task.error) is not None:
             name = " of ".join(filter(None, (entry.task.kind, entry.task.subject)))
             log.warning("task %s failed: %s", name, error["what"])
         entry.trace.end_spans(entry.task)

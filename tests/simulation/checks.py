@@ -108,15 +108,13 @@ async def _why_lists_are_wrong(world, workload):
 async def learn_outcomes(world, workload, report):
     """Update the operator's knowledge from a cluster that has recovered, and check the snapshots."""
     for vm in workload.vms:
-        former_host = vm.host
         [vm.host] = [host for host in world.hosts if facts.has_record(host, vm.id)]
         copies.check_vm(vm.host, vm.host.boot.parts.inventory.vms[vm.id])
         shown = await call(vm.host, "vm.read", vm=vm.id)
         vm.should_run = shown["wanted"] == "running"
         snapshots = {one["name"] for one in shown["snapshots"]}
-        # A replica has no snapshots. Without fail-over, the record in the pool follows the task.
-        may_lack = vm.has_replica or (not vm.fails_over and vm.host is not former_host)
-        if (lost := vm.snapshots - snapshots) and not may_lack:
+        # A replica has no snapshots.
+        if (lost := vm.snapshots - snapshots) and not vm.has_replica:
             report("lost snapshot", f"{vm.name} lacks the confirmed {min(lost)}", vm)
         # The node itself removes those that an interrupted export or backup has left.
         vm.snapshots = {name for name in snapshots if name.startswith("snapshot-")}

@@ -18,7 +18,7 @@ from novacron.parsing.project_names import in_project, project_of
 from novacron.tasks.references import as_name, find, unknown_error
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.units import VmId
-from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.images.names import content_reference
@@ -79,7 +79,7 @@ class Inventory:
         self.unreadable: list[UnreadableRecord] = []
         """Stored VMs and images that cannot be read. Their files and names stay reserved."""
         self._writing = trio.Lock()
-        self._volume_subscribers: list[Callable[[VmId], Awaitable[None]]] = []
+        self._volume_subscribers: list[Callable[[VmId], Awaitable[bool]]] = []
         self._newer: dict[VmId, dict[str, Any]] = {}
         """Raw records written by a later release, by id."""
         self._remote_names: Mapping[VmId, str] = {}
@@ -193,12 +193,22 @@ class Inventory:
             raise TypeError(f"a VM has no field {', '.join(sorted(unknown))}")
         return await self.modify(id, lambda vm: vm.model_copy(update=changes))
 
-    async def modify(self, id: VmId, change: Callable[[Vm], Vm], store: Store | None = None) -> Vm:
+    async def modify(
+        self,
+        id: VmId,
+        change: Callable[[Vm], Vm],
+        store: Store | None = None,
+        *,
+        must_be_shared: bool = False,
+    ) -> Vm:
         """Atomically apply *change* to the VM's current record and save the result.
 
-        *store* writes the record in one transaction with other changes, as ``task.commit`` does,
-        and must not write through the inventory. Raises VmNotFoundError if the VM was deleted, and
-        VmConflictError if its new name is taken.
+        *store* writes the record in one transaction with other changes, and must not write through
+        the inventory. A task that changes disks or snapshots passes that of ``task.committing``, so
+        that it succeeds only after other nodes can see the change.
+
+        Raises VmNotFoundError if the VM was deleted, and VmConflictError if its new name is taken.
+        With *must_be_shared*, raises VmUnavailableError if only this node has the saved change.
         """
         async with self._writing:
             before = self.get(id)
@@ -206,18 +216,30 @@ class Inventory:
             if (vm.disks, vm.nics) != (before.disks, before.nics) and _has_limits(before):
                 vm = remembering_removed(before, vm)
             vm = await self._save_vm_and_referrers(vm, store or self._records.apply)
-        if (vm.disks, vm.snapshots) != (before.disks, before.snapshots):
-            for changed in self._volume_subscribers:
-                await changed(vm.id)
+        has_changed = (vm.disks, vm.snapshots) != (before.disks, before.snapshots)
+        if has_changed and not await self.share_volumes(vm.id) and must_be_shared:
+            raise VmUnavailableError(
+                f"cannot record the change of {vm.name} for other nodes",
+                why=f"neither pool {vm.pool} nor the cluster state has taken the VM's record",
+                remedy="check `novacron pool` and `novacron cluster status`, and try again",
+            )
         return vm
+
+    async def share_volumes(self, id: VmId) -> bool:
+        """Wait, within a limit, until other nodes can see the VM's volumes; return if they can."""
+        answers = [await changed(id) for changed in self._volume_subscribers]
+        return all(answers)
 
     async def wait_saved(self) -> None:
         """Wait until the changes that have begun are in :attr:`vms`."""
         async with self._writing:
             return
 
-    def subscribe_volumes(self, changed: Callable[[VmId], Awaitable[None]]) -> None:
-        """Register a callback that :meth:`modify` awaits when a VM's disks or snapshots change."""
+    def subscribe_volumes(self, changed: Callable[[VmId], Awaitable[bool]]) -> None:
+        """Register a callback that :meth:`modify` awaits when a VM's disks or snapshots change.
+
+        It returns False if a recovery on another node would miss the change.
+        """
         self._volume_subscribers.append(changed)
 
     async def _save_vm_and_referrers(self, vm: Vm, store: Store) -> Vm:

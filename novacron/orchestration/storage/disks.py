@@ -479,7 +479,8 @@ class Disks:
         fence = self._overlays.fence
         if (risks := fence.risks_of(change(vm))) and not fence.risks_of(vm):
             result["warning"] = risks[0]
-        await self._inventory.modify(vm.id, change, partial(context.commit, result=result))
+        with context.committing(result) as commit:
+            await self._inventory.modify(vm.id, change, commit)
 
 
 def find_disk(vm: Vm, reference: str) -> Disk:

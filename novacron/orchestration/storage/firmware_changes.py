@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 
 from novacron.files.stored import new_id
@@ -199,8 +198,8 @@ class FirmwareChanges:
         if consumed is None:
             notes = notes + _consequences(vm, changed)
         warning = as_warning(notes + await notes_on_secure_boot(pools, changed))
-        commit = partial(context.commit, result=_result(changed, [trashed], warning))
-        await self._host.inventory.modify(vm.id, with_new_firmware, commit)
+        with context.committing(_result(changed, [trashed], warning)) as commit:
+            await self._host.inventory.modify(vm.id, with_new_firmware, commit)
         log_new_trash_entry(trashed)
 
     async def _roll_back(self, undo: UndoFirmware) -> None:

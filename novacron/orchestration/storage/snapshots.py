@@ -326,17 +326,18 @@ class Snapshots:
     async def _record(
         self, context: TaskContext, vm: Vm, snapshot: Snapshot, result: Mapping[str, object]
     ) -> None:
-        """Add *snapshot* to the VM's record, and commit the task once no fail-over would lose it."""
+        """Add *snapshot* to the VM's record, and commit the task once no other node would lack it."""
 
         def add(now: Vm) -> Vm:
             now = without_leftovers(now, _saved_files(vm, snapshot))
             return with_snapshot_added(now, snapshot).model_copy(update={"current": snapshot.id})
 
-        if not shares_volumes(vm):
+        if not shares_volumes(vm) and not self._pools.get(vm.pool).shared:
             await self._inventory.modify(vm.id, add, partial(context.commit, result=result))
             return
         undo = ForgetSnapshot(id=vm.id, generation=vm.generation, snapshot=snapshot.id)
-        await self._inventory.modify(vm.id, add, partial(context.record_undo, undo))
+        store = partial(context.record_undo, undo)
+        await self._inventory.modify(vm.id, add, store, must_be_shared=not shares_volumes(vm))
         await self._shared.publish(vm)
         await context.commit(result=result)
 

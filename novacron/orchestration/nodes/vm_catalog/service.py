@@ -44,6 +44,7 @@ RETRY_SECONDS: Final = 5.0
 CONCURRENT_POOL_WRITES: Final = 4
 POOL_WRITE_SECONDS: Final = 15.0
 """How long a task waits for the pool's record before it continues anyway."""
+POLL_SECONDS: Final = 0.05
 
 
 class VmCatalog:
@@ -219,14 +220,31 @@ class VmCatalog:
             await self._release(id)
         return None
 
-    async def _on_volumes_changed(self, id: VmId) -> None:
-        """Update the pool's record, so that it names a new volume before the guest writes to it."""
+    async def _on_volumes_changed(self, id: VmId) -> bool:
+        """Update the pool's record, so that it names a new volume before the guest writes to it.
+
+        Return whether ``vm recover`` would find the change, there or in the cluster state.
+        """
         with trio.move_on_after(POOL_WRITE_SECONDS, shield=True):
             try:
                 await self.save_in_pool(id)
+                return True
             except (NovaCronError, OSError):
                 # The controller tries again, and reports a failure that lasts.
                 self.pool_controller.enqueue(id)
+            with trio.move_on_after(RETRY_SECONDS):
+                while self._is_catalog_behind(id):  # noqa: ASYNC110 - only after a pool's failure
+                    await trio.sleep(POLL_SECONDS)
+        return not self._is_catalog_behind(id)
+
+    def _is_catalog_behind(self, id: VmId) -> bool:
+        """Return whether the cluster state lacks a change of a local VM's disks or snapshots."""
+        if (vm := self._inventory.vms.get(id)) is None or not self.cluster.is_in_cluster:
+            return False
+        if (known := self.view().get(id)) is None or known.abridged:
+            return True
+        spec = self.build_record(vm).for_shared_state().spec
+        return any(known.spec.get(part) != spec.get(part) for part in ("disks", "snapshots"))
 
     async def save_in_pool(self, id: VmId) -> None:
         """Update the VM's record in its shared pool, if it has one. Raises VmError."""
@@ -243,6 +261,9 @@ class VmCatalog:
             record = self._latest[id] = self.build_record(vm)
             if not record.equals_ignoring_time(self._in_pool.get(id)):
                 self._in_pool.pop(id, None)
+                if (known := self.view().get(id)) and known.changed_at > record.changed_at:
+                    # The clock was set back, and `vm recover` would prefer the older record.
+                    record = record.model_copy(update={"changed_at": known.changed_at})
                 await self.pool_records.write(id, vm.pool, record)
                 self._in_pool[id] = record
 
