@@ -33,6 +33,7 @@ from novacron.vm.devices import state_files
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import disk_setup
+from novacron.vm.qemu import volume_switch
 from novacron.vm.qemu.guest import HEARTBEAT_SECONDS, HEARTBEAT_TIMEOUT_SECONDS, Guest
 from novacron.vm.qemu.launch_attempts import check_not_ending
 from novacron.vm.qemu.machine_types import bootable_machine_type
@@ -543,6 +544,8 @@ class VmPower:
         if not force and self.state(vm.id).phase is not Phase.DISKS_ONLY:
             # The request resumes a paused guest, which must not run on two nodes.
             check_not_handed_over(vm)
+            if guest.state == "paused":
+                await volume_switch.wait_ended(guest.directory, vm.name, to_stop=True)
             await _shut_down(guest, timeout_seconds, should_force)
         await trio.lowlevel.checkpoint_if_cancelled()
         # A rollback would take a QEMU that is still exiting for a running VM, and not start it.

@@ -16,7 +16,7 @@ from novacron.orchestration.host.claim_rules import Use, Verdict, snapshots_met
 from novacron.orchestration.host.fence import Fence, shares_volumes
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import check_not_handed_over
-from novacron.orchestration.vms.shared_volumes import SharedVolumes, own_leftovers, with_leftovers
+from novacron.orchestration.vms.shared_volumes import SharedVolumes, own_leftovers
 from novacron.pacing import stalls
 from novacron.pacing.retry import backoff_delay
 from novacron.record import Record
@@ -130,6 +130,8 @@ class Overlays:
             # Before the guest resumes: it must not write to a volume that the record does not name.
             if (vm := self._inventory.get(id)).leftovers:
                 await self.shared.publish(vm)
+                if self._is_left_paused(id):  # The node may have died before it wrote the pool's.
+                    await self._inventory.share_volumes(id)
             disks = writable_disks(vm)
             for pool in {disk.pool for disk in disks}:
                 written = [disk.file for disk in disks if disk.pool == pool]
@@ -143,6 +145,11 @@ class Overlays:
             await self.shared.withdraw(id)
             return None
         return guest
+
+    async def resume_after_merge(self, id: VmId) -> None:
+        """Resume a guest that a merge has left paused; its retry waits for the caller's task."""
+        if self._is_left_paused(id):
+            await self.shared.as_owner(id, partial(self.reconciled_guest, id))
 
     async def _owner(self, id: VmId, pool: str, guest: Guest | None) -> _VolumeOwner:
         vm = self._inventory.get(id)
@@ -445,10 +452,9 @@ class _VolumeOwner:
     async def rename(self, old: str, new: str) -> None:
         """Rename a volume in the VM's record, and publish that."""
         volume = Volume(self._pool, old)
-        # An LVM pool has the mark only on this host, and a recovery on another one needs it.
-        files = [volume, Volume(self._pool, old + COMMIT_MARK_SUFFIX)]
         await self._inventory.modify(
-            self._vm.id, lambda vm: with_leftovers(_with_volume_renamed(vm, volume, new), files)
+            self._vm.id,
+            lambda vm: self._shared.with_committed(_with_volume_renamed(vm, volume, new), volume),
         )
         await self.confirm()
 

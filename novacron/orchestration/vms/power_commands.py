@@ -12,15 +12,16 @@ import trio
 
 from novacron.files.stored import Stored
 from novacron.orchestration.host import Host
-from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.vms.disk_guard import DiskGuard
+from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.stalled_guests import StalledGuests
+from novacron.pacing import stalls
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
-from novacron.vm.errors import VmConflictError, VmNotFoundError
+from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.guest import MAX_START_SECONDS
 from novacron.vm.spec import Vm
@@ -114,14 +115,15 @@ class VmPowerCommands:
     """Sets a VM's desired power state and brings the VM into it."""
 
     def __init__(
-        self, host: Host, fence: Fence, disk_guard: DiskGuard, stalled: StalledGuests
+        self, host: Host, overlays: Overlays, disk_guard: DiskGuard, stalled: StalledGuests
     ) -> None:
         self._stalled = stalled
         self._disk_guard = disk_guard
         self._inventory = host.inventory
         self._power = host.power
         self._tasks = host.tasks
-        self._fence = fence
+        self._overlays = overlays
+        self._fence = overlays.fence
         host.tasks.register(StartTask, self._run_start_task)
         host.tasks.register(StopTask, self._run_stop_task)
         host.tasks.register(RestartTask, self._run_restart_task)
@@ -242,6 +244,10 @@ class VmPowerCommands:
                 for task in self._tasks.active(vm.id)
             )
 
+        if not force:
+            # If the guest stays paused, the stop says so.
+            with contextlib.suppress(VmError), stalls.move_on_after(timeout_seconds):
+                await self._overlays.resume_after_merge(vm.id)
         context.progress("" if force else "waiting for the guest to shut down")
         await self._power.stop(
             vm, force=force, timeout_seconds=timeout_seconds, should_force=is_forced_stop_queued

@@ -17,7 +17,7 @@ from novacron.tasks.queue import TaskContext
 from novacron.units import VmId
 from novacron.vm.pool_access import fencing_drivers
 from novacron.vm.spec import Vm
-from novacron.vm.storage.volumes import Volume, directory_of
+from novacron.vm.storage.volumes import COMMIT_MARK_SUFFIX, Volume, directory_of
 
 Result = TypeVar("Result")
 Arguments = TypeVar("Arguments")
@@ -25,8 +25,10 @@ Arguments = TypeVar("Arguments")
 
 def with_leftovers(vm: Vm, files: Iterable[tuple[str, str]]) -> Vm:
     """Return *vm* with the *files* (pool, name) listed for the node that may take it over."""
-    if not shares_volumes(vm):
-        return vm
+    return _listing(vm, files) if shares_volumes(vm) else vm
+
+
+def _listing(vm: Vm, files: Iterable[tuple[str, str]]) -> Vm:
     added = ((pool, name) for pool, name in files)
     return vm.model_copy(update={"leftovers": tuple(sorted({*vm.leftovers, *added}))})
 
@@ -42,7 +44,7 @@ def own_leftovers(vm: Vm) -> set[Volume]:
 
 
 class SharedVolumes:
-    """The caller holds the VM in a task. Each method costs nothing for a VM without fail-over."""
+    """The caller holds the VM in a task. Only a VM with fail-over needs a quorum for it."""
 
     def __init__(self, host: Host, fence: Fence) -> None:
         self._inventory = host.inventory
@@ -105,6 +107,16 @@ class SharedVolumes:
         """Have the next owner delete these *files* (pool, name), unless the VM uses them by then."""
         if files and shares_volumes(vm):
             await self._inventory.modify(vm.id, lambda now: with_leftovers(now, files))
+
+    def with_committed(self, vm: Vm, overlay: Volume) -> Vm:
+        """Return *vm* with *overlay* listed as committed, so that no recovery continues on it.
+
+        Also without fail-over: an LVM pool has the overlay's mark only on this host.
+        """
+        files = [overlay, Volume(overlay.pool, overlay.name + COMMIT_MARK_SUFFIX)]
+        if self._pools.get(overlay.pool).shared and not vm.replicate_seconds:
+            return _listing(vm, files)
+        return with_leftovers(vm, files)
 
     async def forget_leftovers(self, id: VmId, files: Collection[tuple[str, str]]) -> None:
         if (vm := self._inventory.vms.get(id)) and not {*vm.leftovers}.isdisjoint(files):

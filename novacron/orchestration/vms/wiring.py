@@ -67,7 +67,7 @@ class VmServices(FeatureServices):
         self.disk_guard = DiskGuard(host, reserve)
         self.stalled_guests = StalledGuests(host, context.hooks)
         self.disk_probes = DiskProbes(host)
-        self.commands = VmPowerCommands(host, fence, self.disk_guard, self.stalled_guests)
+        self.commands = VmPowerCommands(host, self.overlays, self.disk_guard, self.stalled_guests)
         self.access = GuestAccess(host)
         self.vms = VmService(host, context, self.provisioner, self.commands)
         self.capacity = HostCapacity(host)

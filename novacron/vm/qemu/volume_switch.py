@@ -35,15 +35,17 @@ def is_under_way(directory: Path) -> bool:
     return (directory / MARKER).exists()
 
 
-async def wait_ended(directory: Path, name: str) -> None:
+async def wait_ended(directory: Path, name: str, *, to_stop: bool = False) -> None:
     """Wait out a brief switch of the VM *name*. Raises VmConflictError."""
     if is_under_way(directory):
         with stalls.move_on_after(WAIT_SECONDS):
             while is_under_way(directory):  # noqa: ASYNC110 - a file has no event
                 await trio.sleep(POLL_SECONDS)
     if is_under_way(directory):
+        remedy = "wait for the node to finish the merge; with fail-over, it needs a quorum for that"
+        force = f"; or power the VM off: novacron vm stop --force {name}"
         raise VmConflictError(
-            f"cannot resume {name}",
+            f"cannot shut down {name}" if to_stop else f"cannot resume {name}",
             why=REASON,
-            remedy="wait for the node to finish the merge; with fail-over, it needs a quorum for that",
+            remedy=remedy + force if to_stop else remedy,
         )

@@ -432,6 +432,59 @@ async def test_a_recovery_passes_over_a_committed_overlay_whose_mark_it_cannot_s
         assert recovered.disks == record.disks
 
 
+async def test_a_vm_without_failover_is_not_recovered_on_a_committed_overlay(
+    hosts, tmp_path, monkeypatch
+):
+    async def no_marks(driver, vm_id):
+        return set()
+
+    async def commit_and_lose_the_host(*arguments):
+        await commit(*arguments)
+        record = a.inventory.get(vm.id)
+        with patch.object(DirectoryDriver, "committed_overlays", no_marks):
+            recovered, _ = await sync_with_volumes(b.pools, record)
+        disks.extend((record.disks, recovered.disks))
+
+    commit, disks = OverlayMerger._commit_active, []
+    async with sharing_a_directory(hosts, tmp_path) as (a, b):
+        vm = await create(a, "db", pool="team", disk_bytes=4 * MIB)
+        await write(a, "write -P 1 0 4M")
+        await run(a, a.snapshots.create, TakeSnapshot(vm="db", name="s", memory=False))
+        monkeypatch.setattr(OverlayMerger, "_commit_active", commit_and_lose_the_host)
+        await run(a, a.snapshots.delete, DeleteSnapshot(vm="db", snapshot="s"))
+        assert disks == [vm.disks, vm.disks]
+        assert not a.inventory.get(vm.id).leftovers
+
+
+async def test_a_stop_finishes_the_merge_that_has_paused_its_guest_or_names_it(
+    hosts, tmp_path, monkeypatch
+):
+    async def never(*arguments):
+        """The retry cannot run while a stop holds the VM."""
+
+    async def shut_down():
+        assert await is_running(guest)
+        await guest.terminate()
+
+    monkeypatch.setattr(volume_switch, "WAIT_SECONDS", 0)
+    monkeypatch.setattr(overlays.Overlays, "_retry_postponed_merge", never)
+    async with sharing_a_directory(hosts, tmp_path) as (a, _):
+        voters, vm = Voters(a), await create_db(a, "team")
+        await run(a, a.snapshots.create, TakeSnapshot(vm="db", name="s", memory=False))
+        await voters.claim(vm)
+        guest = a.power.state(vm.id).guest
+        with losing_the_quorum_after(voters, block_jobs, "finalize"):
+            await run(a, a.snapshots.delete, DeleteSnapshot(vm="db", snapshot="s"))
+        with pytest.raises(VmConflictError, match="merge") as refusal:
+            await run(a, a.commands.stop, StopVm(vm="db"))
+        assert "--force" in refusal.value.remedy
+        assert not await is_running(guest)
+        voters.is_lost = False
+        monkeypatch.setattr(guest, "request_shutdown", shut_down)
+        await run(a, a.commands.stop, StopVm(vm="db"))
+        assert a.inventory.get(vm.id).disks == vm.disks
+
+
 async def test_a_deletion_that_is_cancelled_while_it_publishes_says_that_the_snapshot_is_gone(
     hosts, tmp_path
 ):
