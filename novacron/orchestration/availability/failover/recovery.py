@@ -119,6 +119,8 @@ class _RecoveryPlan(Record):
     """The VM's fail-over owner entry."""
     lease: LeaseVerdict
     awaited: WriteFence | None
+    hosts: frozenset[str]
+    """The ids of the other nodes that may have the VM."""
 
 
 class VmRecovery:
@@ -148,6 +150,9 @@ class VmRecovery:
         self._own = neighbours.own
         self.refusals: dict[str, str] = {}
         """By VM id: why this node has not recovered a fail-over VM of a removed node."""
+        self._off_hosts: dict[VmId, frozenset[str]] = {}
+        """By VM id: the nodes whose hosts an operator has said to be off. Not stored, because they
+        may be on again by the time that this node has restarted."""
         self._rounds = 0
         """The attempts to recover those VMs since the last change."""
         cluster = fencing.catalog.cluster
@@ -182,6 +187,8 @@ class VmRecovery:
             return await self._tasks.enqueue(ForgetTask(id=id), record.name, caller=caller)
         arguments = RecoverTask(id=id, node_is_off=request.node_is_off, start=request.start)
         plan = await self._plan_recovery(arguments)
+        if request.node_is_off:
+            self._off_hosts[id] = plan.hosts
         if vm is not None:
             await self._ownership.drop_vm(id)
         return await self._tasks.enqueue(
@@ -247,7 +254,20 @@ class VmRecovery:
             await self._takeovers.check_admission(vm, runs=vm.wanted == "running")
         awaited = await self._awaited(vm, is_off=arguments.node_is_off)
         self._takeovers.check_sees_locks(vm, awaited)
-        return _RecoveryPlan(record, revision, vm, notes, former_nodes, owner, lease, awaited)
+        holder = owner.value.decode() if owner else UNOWNED
+        hosts = frozenset({*former_nodes, holder} - {UNOWNED, self._own.id})
+        return _RecoveryPlan(
+            record, revision, vm, notes, former_nodes, owner, lease, awaited, hosts
+        )
+
+    def _check_said_off(self, plan: _RecoveryPlan) -> None:
+        """The VM may have changed hosts while its task has waited. Raises VmConflictError."""
+        if not plan.hosts <= self._off_hosts.get(plan.vm.id, frozenset()):
+            raise VmConflictError(
+                f"{plan.vm.name} may be running on {plan.record.node_name}",
+                why=f"since --node-is-off was given, {self._own.name} has restarted or the VM has changed its node",
+                remedy="find the VM with `novacron vm list`; if that host is off, repeat the command",
+            )
 
     async def _awaited(self, vm: Vm, *, is_off: bool) -> WriteFence | None:
         """Return what ends the writes of the VM's former hosts, as in a fail-over."""
@@ -384,6 +404,8 @@ class VmRecovery:
         if arguments.id not in self._inventory.vms:
             context.progress("checking that no other node runs the VM")
             plan = await self._plan_recovery(arguments)
+            if arguments.node_is_off:
+                self._check_said_off(plan)
             node, generation = plan.record.node, plan.record.generation
             others = [one for one in plan.former_nodes if one != node]
             former = FormerHosts(
@@ -398,6 +420,7 @@ class VmRecovery:
                     if not claimed.replicated:
                         await self._catalog.pool_records.write(vm.id, vm.pool, claimed)
                     await self._register_vm(plan.record, vm)
+            self._off_hosts.pop(arguments.id, None)
             notes += plan.notes
         if (vm := self._inventory.get(arguments.id)).has_late_writes:
             context.progress("waiting until the former host can no longer write to the disks")
