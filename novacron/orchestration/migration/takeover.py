@@ -21,10 +21,14 @@ from novacron.vm.live import migration, mirroring, overlays
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
 from novacron.vm.storage.drivers import has_block_devices
-from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.pool import copy_error
+from novacron.vm.storage.pools import Pools, pools_of
 from novacron.vm.storage.write_back import WriteBack
 
 RELEASE_RETRY_SECONDS = 0.1
+POOL_POLL_SECONDS = 1.0
+POOL_TIMEOUT_SECONDS = 20.0
+"""How long a pool may be absent here while the guest still runs on the source."""
 EXIT_SECONDS = 0.5
 """After a failure, for QEMU to exit: its last words name the cause better."""
 FLUSH_INTERVAL_SECONDS = 0.1
@@ -54,9 +58,16 @@ class Takeover:
                 failure = failure or exc
             waiting.cancel()
 
+        async def end_the_wait_without_pool() -> None:
+            nonlocal failure
+            absence = await self._wait_for_absent_pool(arrival, vm)
+            failure = failure or absence
+            waiting.cancel()
+
         # The watch ends after the takeover, since its cancellation would add to the downtime.
         async with trio.open_nursery() as watch:
             watch.start_soon(end_the_wait_on_failure)
+            watch.start_soon(end_the_wait_without_pool)
             if arrival.offer.running and vm.move is not None:
                 watch.start_soon(WriteBack(self._pools, mirrored_disks(vm, vm.move.shared)).keep_up)
             with waiting:
@@ -82,6 +93,18 @@ class Takeover:
             why = await trio.to_thread.run_sync(self._hypervisor.last_error, guest.id)
             raise VmError(f"QEMU exited while waiting to receive {guest.name}", why=why)
         raise failure
+
+    async def _wait_for_absent_pool(self, arrival: IncomingMigration, vm: Vm) -> VmError:
+        """QEMU hangs with its pool, and the source would keep the guest paused for as long."""
+        pools, absent_seconds = pools_of(vm, self._inventory.images), 0.0
+        while True:
+            await trio.sleep(POOL_POLL_SECONDS)
+            if (error := self._pools.absence_error(pools)) is None:
+                absent_seconds = 0.0
+            elif arrival.take_requested.is_set() or absent_seconds >= POOL_TIMEOUT_SECONDS:
+                return copy_error(error)
+            else:
+                absent_seconds += POOL_POLL_SECONDS
 
     async def _wait_for_release(self, arrival: IncomingMigration) -> None:
         """Wait until the source has given the VM up. The watch on the source limits the wait."""
