@@ -90,7 +90,7 @@ PINNED = {
     "is cancelled without a pool": """
         backup.cleanup backup.prepare site.cleanup site.prepare vm.clean_up vm.clone vm.disk.add
         vm.export.cleanup vm.export.prepare vm.merge vm.migrate vm.restart vm.snapshot
-        vm.snapshot.delete vm.start
+        vm.snapshot.delete vm.start vm.arrive vm.settle
     """,
     "is hidden from all members": """
         backup.restore_all cluster.rebalance cluster.scrub cluster.shutdown cluster.test ml.train

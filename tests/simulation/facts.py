@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 
 from tests.simulation.bridges import BRIDGE
+from tests.simulation.disks.mounts import Hung
 
 
 def qemus_of(world, vm_id):
@@ -40,6 +41,26 @@ def shared_needs(world):
 
 def has_record(host, vm_id):
     return is_awake(host) and vm_id in host.boot.parts.inventory.vms
+
+
+def is_arriving(host, vm_id):
+    return has_record(host, vm_id) and host.boot.parts.inventory.vms[vm_id].is_arriving
+
+
+def is_held_by_kernel(host, task):
+    """Return whether a *task* of the node's queue waits for a call to a mount that hangs."""
+    return any(
+        isinstance(why, Hung)
+        and call.holds_task_in(host.boot.process)
+        and _works_for(call.task, task)
+        for call, why in host.world.threads.blocked.items()
+    )
+
+
+def _works_for(trio_task, task):
+    while trio_task is not None and not trio_task.name.endswith("._run_task_with_retries"):
+        trio_task = trio_task.parent_nursery and trio_task.parent_nursery.parent_task
+    return trio_task is not None and trio_task.coro.cr_frame.f_locals["entry"].task.id == task.id
 
 
 def shown_on(host, vm_id):

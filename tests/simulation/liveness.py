@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from novacron.orchestration.fence.keys import OWNER_PREFIX
 from tests.simulation import facts
+from tests.simulation.bridges import BRIDGE
 from tests.simulation.workload import LOCAL
 
 LIMIT_SECONDS = 30.0
@@ -23,6 +24,9 @@ PLANNED_STOP_SECONDS = 602.0
 OVERLOAD_MEMORY_SECONDS = 120.0
 HOST_FAULT_SECONDS = 35.0
 COMMON_FAULT_SECONDS = 180.0
+CANCELLATION_SECONDS = 20.0
+UNCANCELLED_TASKS = {"vm.restore", "vm.disk.move", "vm.recover"}
+"""They decide which volumes hold the disks, so the VM waits for them on a host without its pool."""
 START_ORDER_SECONDS = 120.0
 RESTART_INTERVAL_SECONDS = 300.0
 """Between two restarts for I/O errors, by docs/guide/pools.md."""
@@ -39,6 +43,9 @@ class Wait(NamedTuple):
     kind: str
     has_end: bool = True
     """Whether it ends soon without the end of a fault, and without an operator."""
+
+
+CANCELLATION = Wait("task")
 
 
 @dataclass
@@ -59,6 +66,8 @@ class _Watched:
     waited_at: float = -math.inf
     held_at: float = -math.inf
     """The end of its last other wait, which that for the start order follows."""
+    hindered_at: float = -math.inf
+    """When it has last waited for anything but its start order, or the end of a cancelled task."""
 
 
 class Liveness:
@@ -182,6 +191,8 @@ class Liveness:
         now = self._world.now
         if wait := self._find_wait(vm, seen):
             seen.held_at = now
+            if wait != CANCELLATION:
+                seen.hindered_at = now
         if (wait is None or wait.kind in PASSING) and self._awaits(vm.after, seen):
             wait = Wait("start_order")
         if wait:
@@ -206,8 +217,8 @@ class Liveness:
             return Wait(NO_HOST, has_end=False)
         if any(now < at + PLANNED_STOP_SECONDS for at, _ in self._stops_of_holders(vm, seen)):
             return Wait("planned_stop", has_end=False)
-        if wait := self._wait_for_host_fault(vm):
-            return wait
+        if (at_fault := self._wait_for_host_fault(vm, seen)) not in (None, CANCELLATION):
+            return at_fault
         if self._awaits_second_restart(vm):
             return Wait(SECOND_RESTART, has_end=False)
         if now < self._silent_at + LEASE_SECONDS:
@@ -216,7 +227,7 @@ class Liveness:
             return Wait("returning_nodes")
         if any(now < facts.locks_end(host, vm) for host in world.hosts):
             return Wait("locks")
-        return None
+        return at_fault
 
     def _is_fit(self, host, vm, seen):
         if not all(facts.has(host, need) for need in (*vm.needs, LOCAL)):
@@ -232,12 +243,13 @@ class Liveness:
         found = self._stopped_at.items()
         return [stop for host, stop in found if host is seen.host or host not in self._in_touch]
 
-    def _wait_for_host_fault(self, vm):
+    def _wait_for_host_fault(self, vm, seen):
         """The node that has the VM keeps its heartbeat, but lacks its pool or its link."""
         now = self._world.now
         for host, need in itertools.product(self._world.hosts, vm.needs):
             is_its_node = host in self._in_touch and facts.has_record(host, vm.id)
-            if not is_its_node or facts.has(host, need):
+            # The source keeps a VM that cannot arrive.
+            if not is_its_node or facts.has(host, need) or facts.is_arriving(host, vm.id):
                 continue
             if need == LOCAL:
                 return Wait(NO_HOST, has_end=False)
@@ -251,8 +263,13 @@ class Liveness:
                 return Wait("host_fault", has_end=False)
             if now < max(since, self._returned_at) + HOST_FAULT_SECONDS:
                 return Wait("host_fault")
-            if host.boot.parts.tasks.busy(vm.id):
+            if (task := host.boot.parts.tasks.holder(vm.id)) is None:
+                continue
+            is_awaited = need == BRIDGE or task.kind in UNCANCELLED_TASKS
+            if is_awaited or facts.is_held_by_kernel(host, task):
                 return Wait("task", has_end=False)
+            if now < max(seen.ran_at, seen.hindered_at) + CANCELLATION_SECONDS:
+                return CANCELLATION
         return None
 
     def _awaits_second_restart(self, vm):

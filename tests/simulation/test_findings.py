@@ -111,10 +111,12 @@ def test_a_vm_whose_pool_hangs_in_the_last_flush_of_a_migration_shows_its_wait_a
         await trio.sleep(40)  # A node that has just started waits longer for proof.
         world.strike(lambda: world.storage.hang("nfs", source.name), where=is_in("switch_over"))
         await call(source, "vm.migrate", vm=vm.id, to=destination.name)
-        await trio.sleep(50)
-        listed = [one for one in await list_vms(asked) if one["node"] == source.name]
-        assert [one["failover_wait"]["what"] for one in listed] == ["its task vm.migrate"]
-        await trio.sleep(100)
+        waits = set()
+        for _ in range(25):
+            await trio.sleep(2)
+            waits |= {one.get("failover_wait", {}).get("what") for one in await list_vms(asked)}
+        assert "its task vm.migrate" in waits
+        await trio.sleep(30)
         [host] = facts.guest_hosts(world, vm.id)
         assert host is not source
 

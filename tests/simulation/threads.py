@@ -45,6 +45,10 @@ class _Call:
         """The task that waits for the call; None once it has abandoned the thread."""
         return self._task
 
+    def holds_task_in(self, process):
+        """Return whether a task of *process* cannot end before this call has."""
+        return self._process is process and not self._abandon_on_cancel
+
     def abort(self, raise_cancel):
         self.raise_cancel = raise_cancel
         if not self._abandon_on_cancel:
@@ -59,9 +63,11 @@ class _Call:
                 self._attempt_after(trio.lowlevel.checkpoint)
             return
         self._threads.running = self
+        self._threads.blocked.pop(self, None)
         try:
             result = outcome.Value(self._context.run(self._pass_gates_and_call))
         except Blocked as blocked:
+            self._threads.blocked[self] = blocked
             self._attempt_after(blocked.over)
             return
         except BaseException as exc:
@@ -102,6 +108,8 @@ class Threads:
         self.scheduler, self._random = scheduler, random
         self.running = None
         """The call whose function is running now."""
+        self.blocked = {}
+        """By call, what it waits for."""
 
     def install(self):
         trio.to_thread.run_sync = trio._path.run_sync = self.run_sync

@@ -79,7 +79,7 @@ class Settle(TaskArguments):
         visible_to="project",
         takes_slot=False,  # The guest is paused until this task has run.
         delays_balancing="",
-        cancelled_without=(),
+        cancelled_without=("pool",),  # Only once it has taken the VM back.
         reads=None,
         holds=Holding(
             effect="settle",
@@ -102,7 +102,7 @@ class Arrive(TaskArguments):
         visible_to="project",
         takes_slot=False,
         delays_balancing="",
-        cancelled_without=(),
+        cancelled_without=("pool",),  # Only once the VM has arrived.
         reads=None,
         holds=Holding(
             effect="receive",

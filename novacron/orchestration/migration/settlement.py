@@ -58,7 +58,8 @@ def taken_over_error(name: str) -> VmConflictError:
 def unless_fenced(power: VmPower, vm: Vm, guest: Guest) -> Iterator[None]:
     """Enclose the commands that resume a guest. A hung QEMU is left to its restart policy.
 
-    For one that the watchdog has frozen, raise VmUnavailableError, so that the step is repeated.
+    For one that the watchdog has frozen, or that was given up early because its pool hangs, raise
+    VmError, so that the step is repeated.
     """
     if guest.is_frozen:
         power.fence.deadline(vm.id, vm.name)
@@ -66,6 +67,8 @@ def unless_fenced(power: VmPower, vm: Vm, guest: Guest) -> Iterator[None]:
         yield
     except VmUnresponsiveError:
         power.fence.deadline(vm.id, vm.name)
+        if guest.is_hurried():
+            raise
 
 
 class Settlement:

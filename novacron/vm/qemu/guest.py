@@ -19,7 +19,7 @@ from novacron.pacing.retry import backoff_delay
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.qemu import passed_devices, volume_switch
-from novacron.vm.qemu.activity import wait_while_active
+from novacron.vm.qemu.activity import HURRIED_SECONDS, wait_while_active
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import AGENT, MONITOR, identity_label
 from novacron.vm.qemu.disk_errors import PREFIX, UNKNOWN_DISK, DiskErrors
@@ -136,6 +136,8 @@ class Guest:
         self.shut_down = False  # whether the guest initiated the shutdown
         self.restart_until = float("-inf")
         """An exit before this time on Trio's clock restarts the VM, whatever its restart policy."""
+        self.hurried_until = -math.inf
+        """Until this time on Trio's clock, no wait is extended for a busy QEMU: its pool is lost."""
         self.panicked = False
         self.internal_error = False
         """Whether KVM failed on a vCPU. The guest cannot continue, so its QEMU is terminated."""
@@ -421,15 +423,22 @@ class Guest:
         """Whether a signal has stopped the process, even if :attr:`freeze_reason` is still empty."""
         return self._processes.is_frozen(self.process.pid)
 
+    def is_hurried(self) -> bool:
+        return trio.current_time() < self.hurried_until
+
     def _sample_threads(self) -> Activity:
         return self._processes.sample_threads(self.process.pid)
 
     async def wait_connected(self, timeout_seconds: float) -> None:
         """Wait until the monitor responds or QEMU exits. Raises VmUnresponsiveError on timeout."""
-        with stalls.move_on_after(timeout_seconds):
+        with stalls.move_on_after(timeout_seconds) as timeout:
             async with trio.open_nursery() as nursery:
                 for event in (self._connected, self._unwatched):
                     nursery.start_soon(_cancel_scope_on_event, event, nursery.cancel_scope)
+                while not self._connected.is_set():
+                    await trio.sleep(HURRIED_SECONDS)
+                    if self.is_hurried():
+                        timeout.restart(0)
             if not self._connected.is_set():
                 await self._check_ended()
             return
@@ -482,7 +491,9 @@ class Guest:
                 remedy="stop the VM with `novacron vm stop --force`",
             )
         sample = self._sample_threads if wait_while_busy else None
-        return await self._monitor.execute(command, arguments, sample=sample, **options)
+        return await self._monitor.execute(
+            command, arguments, sample=sample, is_hurried=self.is_hurried, **options
+        )
 
     async def has_agent(self) -> bool:
         """Return whether the guest has opened the agent's port. A missing agent costs no wait."""
@@ -598,7 +609,11 @@ class Guest:
                 await self.execute("quit", within=QUIT_GRACE_SECONDS, wait_while_busy=False)
             max_seconds = scaled_seconds(MAX_QUIT_SECONDS, self.memory_bytes)
             await wait_while_active(
-                self._unwatched, self._sample_threads, QUIT_GRACE_SECONDS, max_seconds
+                self._unwatched,
+                self._sample_threads,
+                QUIT_GRACE_SECONDS,
+                max_seconds,
+                is_hurried=self.is_hurried,
             )
             if self.ended.is_set():
                 return

@@ -105,12 +105,14 @@ class QmpMonitor:
         within: float = TIMEOUT_SECONDS,
         descriptor: int | None = None,
         sample: Callable[[], Activity] | None = None,
+        is_hurried: Callable[[], bool] | None = None,
         followed_by: Mapping[str, Any] | None = None,
     ) -> Any:
         """Send a QMP command, passing *descriptor* with it, and return its result.
 
         With a way to *sample* QEMU's threads, the timeout *within* runs only while they make no
-        progress. The QMP message *followed_by* is sent in the same write, and its result is ignored.
+        progress, and *is_hurried* can cut it short. The QMP message *followed_by* is sent in the
+        same write, and its result is ignored.
 
         Raises:
           QmpError: QEMU rejected the command.
@@ -131,7 +133,9 @@ class QmpMonitor:
                     await self._send_with_descriptor(lines, descriptor)
                 if sample is None:
                     await reply.came.wait()
-            if sample is not None and not await wait_while_active(reply.came, sample, within):
+            if sample is not None and not await wait_while_active(
+                reply.came, sample, within, is_hurried=is_hurried
+            ):
                 raise trio.TooSlowError
         except trio.TooSlowError:
             waited_seconds = within if sample is None else round(trio.current_time() - began)

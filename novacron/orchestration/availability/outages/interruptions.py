@@ -16,6 +16,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
 from novacron.tasks.queue import Task
 from novacron.tasks.record import ENDED
+from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
@@ -23,6 +24,8 @@ from novacron.vm.storage.drivers import driver_for
 GRACE_SECONDS: Final = 30.0
 """While the VM's pools work, a task has that long to finish."""
 CANCEL_SECONDS: Final = 1.0
+HURRY_SECONDS: Final = 15.0
+"""It outlasts the next pass, which renews it."""
 
 
 class Interruptions:
@@ -30,6 +33,7 @@ class Interruptions:
         self._has_yet_to_release = has_yet_to_release
         self._tasks = host.tasks
         self._pools = host.pools
+        self._power = host.power
 
     def _tasks_of(self, id: str) -> list[Task]:
         """Include the backups and exports, which read a snapshot without holding the VM."""
@@ -45,10 +49,18 @@ class Interruptions:
         if vm.is_migrating and not self._has_yet_to_release(vm):
             return []  # The other node may be running it.
         loss = "pool" if lost_pools else "link"
-        return [task for task in self._tasks_of(vm.id) if loss in task.traits.cancelled_without]
+        tasks, holder = self._tasks_of(vm.id), self._tasks.holder(vm.id)
+        if lost_pools and holder is not None and holder.state in ENDED:
+            tasks.append(holder)  # It repeats its rollback, which must not wait for QEMU either.
+        return [task for task in tasks if loss in task.traits.cancelled_without]
 
-    async def cancel(self, tasks: Sequence[Task], why: str, lost_pools: Collection[str]) -> None:
-        """Make *tasks* fail, without waiting for their rollback."""
+    async def cancel(
+        self, id: VmId, tasks: Sequence[Task], why: str, lost_pools: Collection[str]
+    ) -> None:
+        """Make the *tasks* of the VM *id* fail, without waiting for their rollback."""
+        if lost_pools and (guest := self._power.state(id).guest) is not None:
+            # It hangs with its pool and is about to be killed, so a timeout would only delay that.
+            guest.hurried_until = trio.current_time() + HURRY_SECONDS
         for task in reversed(tasks):
             self._tasks.fail(task.id, _interrupted_error(task, why))
             if task.state == "waiting":

@@ -261,7 +261,7 @@ class Relocation:
         if vm is not None and self._plan(vm) == plan and (tasks := self._tasks_to_cancel(vm, plan)):
             self._note_stay(vm, plan, f"the task {tasks[0].kind} is being cancelled")
             cause = self._known.describe(plan.causes)
-            await self._interruptions.cancel(tasks, cause, _lost_pools(plan))
+            await self._interruptions.cancel(id, tasks, cause, _lost_pools(plan))
 
     async def _send_away(self, due: Sequence[tuple[Vm, Decision]], nursery: trio.Nursery) -> None:
         own = await self._nodes.own.status()

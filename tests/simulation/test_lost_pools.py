@@ -1,0 +1,85 @@
+"""A pool hangs on a host while a task works on one of its VMs, or migrates one to it."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from tests.simulation import facts
+from tests.simulation.calls import call
+from tests.simulation.qemu.test_in_cluster import check_writes_go_on, protected_vm
+from tests.simulation.test_findings import is_in
+from tests.simulation.world import simulate
+
+
+def only_nfs(world):
+    world.shared_pools = {"nfs": "locks"}
+
+
+async def settled_vm(world):
+    vm = await protected_vm(world, world.hosts[0])
+    await trio.sleep(10)  # A node that has just started waits longer for proof.
+    return vm
+
+
+def hang_in(world, function, host):
+    """Have the pool hang on *host* once one of its tasks waits inside that function."""
+    is_inside = is_in(function)
+    return world.strike(
+        lambda: world.storage.hang("nfs", host.name),
+        where=lambda process, task: process is host.boot.process and is_inside(process, task),
+    )
+
+
+def test_a_guest_goes_on_at_the_source_if_the_pool_of_its_destination_hangs():
+    async def scenario(world):
+        source, destination, _ = world.hosts
+        vm = await settled_vm(world)
+        [qemu] = source.qemu.qemus()
+        strike = hang_in(world, "_secure_copy", destination)
+        await call(source, "vm.migrate", vm=vm.id, to=destination.name)
+        await trio.sleep(30)
+        assert strike.has_struck
+        assert qemu.runs_guest
+        world.storage.heal("nfs", destination.name)
+        await trio.sleep(30)
+        await check_writes_go_on(world, vm, source)
+
+    simulate(scenario, seed=1, prepare=only_nfs)
+
+
+@pytest.mark.parametrize(
+    ("operation", "function"),
+    [("migration", "switch_over"), ("arrival", "_register")],
+)
+def test_a_vm_does_not_wait_for_the_timeouts_of_a_qemu_whose_pool_hangs(operation, function):
+    async def scenario(world):
+        source, destination, _ = world.hosts
+        vm = await settled_vm(world)
+        victim = destination if operation == "arrival" else source
+        strike = hang_in(world, function, victim)
+        await call(source, "vm.migrate", vm=vm.id, to=destination.name)
+        await trio.sleep(80)
+        assert strike.has_struck
+        [host] = facts.guest_hosts(world, vm.id)
+        assert host is not victim
+        world.storage.heal("nfs", victim.name)
+        await trio.sleep(30)
+        await check_writes_go_on(world, vm, host)
+
+    simulate(scenario, seed=1, prepare=only_nfs)
+
+
+def test_a_guest_goes_on_if_its_pool_returns_right_after_the_rollback_has_given_qemu_up():
+    async def scenario(world):
+        source, destination, _ = world.hosts
+        vm = await settled_vm(world)
+        hang_in(world, "switch_over", source)
+        task = (await call(source, "vm.migrate", vm=vm.id, to=destination.name))["task"]
+        await source.boot.call(source.boot.parts.tasks.wait_ended, task["id"])
+        world.storage.heal("nfs", source.name)
+        await trio.sleep(40)
+        [host] = facts.guest_hosts(world, vm.id)
+        await check_writes_go_on(world, vm, host)
+
+    simulate(scenario, seed=1, prepare=only_nfs)
