@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from tests.simulation import facts
-from tests.simulation.calls import call
+from tests.simulation.calls import call, list_vms
 from tests.simulation.qemu.test_in_cluster import check_writes_go_on, protected_vm
 from tests.simulation.test_findings import is_in
 from tests.simulation.world import simulate
@@ -83,3 +83,22 @@ def test_a_guest_goes_on_if_its_pool_returns_right_after_the_rollback_has_given_
         await check_writes_go_on(world, vm, host)
 
     simulate(scenario, seed=1, prepare=only_nfs)
+
+
+def test_a_vm_shows_its_wait_for_the_only_host_with_room_if_that_has_had_the_fault_too():
+    async def scenario(world):
+        host, cordoned, heir = world.hosts
+        vm = await settled_vm(world)
+        await call(cordoned, "node.cordon")
+        world.storage.hang("nfs", host.name)
+        world.storage.hang("nfs", heir.name)
+        await trio.sleep(25)
+        world.storage.heal("nfs", heir.name)
+        await trio.sleep(30)
+        [listed] = await list_vms(cordoned)
+        assert "no other host can take it" in listed["why"]
+        return listed.get("failover_wait", {}), facts.has_record(host, vm.id)
+
+    wait, has_stayed = simulate(scenario, seed=1, prepare=only_nfs)
+    assert (wait.get("kind"), has_stayed) == ("host_fault", True)
+    assert wait["until"]

@@ -132,6 +132,13 @@ class Outage:
         """Return whether *node* has had the fault too recently to get VMs, so that none bounces."""
         return node in self._doubted and not self._has_passed_for(node, RECOVERY_SECONDS, now)
 
+    def fit_time(self, node: str, now: float) -> float | None:
+        """Return by when :meth:`works_on` holds if *node* passes its checks, and goes on so."""
+        streak = self._streaks.get(node)
+        if streak is None or now - streak.until > FRESH_SECONDS:
+            return None
+        return streak.since + RECOVERY_SECONDS + FRESH_SECONDS
+
     def works_on(self, node: str, now: float) -> bool:
         return self._has_passed_for(node, 0.0, now) and not self.is_ruled_out(node, now)
 

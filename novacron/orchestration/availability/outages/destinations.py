@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
@@ -12,6 +13,7 @@ from novacron.orchestration.availability.outages.calls import MAX_RESOURCES
 from novacron.orchestration.availability.outages.core import MAX_WITNESSES, Finding, Resource
 from novacron.orchestration.availability.outages.watch import OutageWatch
 from novacron.orchestration.frame.peers import Node
+from novacron.orchestration.host.failover_waits import Wait, timed_wait
 from novacron.placement.hosts import Need
 
 if TYPE_CHECKING:
@@ -64,6 +66,18 @@ class Destinations:
             return Node(id, names[id])
         listed = sorted(f"{names[id]}: {why}" for id, why in (reasons | decision.excluded).items())
         return f"no other host can take it ({'; '.join(listed[:MAX_REASONS]) or 'none is up'})"
+
+    def wait_for(self, need: Need, causes: Sequence[Resource]) -> Wait | None:
+        """Return the wait of a VM without a destination, if a node with room has yet to prove fit."""
+        now, waits = trio.current_time(), []
+        outages = [outage for one in causes if (outage := self._watch.outages.get(one))]
+        for candidate in self._fleet.decide(need).candidates:
+            id = candidate.host.id
+            if ends := [one.fit_time(id, now) for one in outages if not one.works_on(id, now)]:
+                waits.append(max(math.inf if end is None else end - now for end in ends))
+        if not waits:
+            return None
+        return timed_wait("host_fault", min(waits)) if min(waits) < math.inf else Wait("host_fault")
 
     def _why_ruled_out(self, node: str, causes: Sequence[Resource]) -> str:
         for resource in causes:

@@ -89,6 +89,8 @@ class _Attempts:
         self.due_since = trio.current_time()
         """Since when nothing but tasks has kept the VM here."""
         self.migration: tuple[Node, Need] | None = None
+        self.wait_for_host: Wait | None = None
+        """Found by the last search for a destination."""
 
     def pause_migrations(self, why: str, seconds: float) -> None:
         self.why_paused, self.paused_until = why, trio.current_time() + seconds
@@ -213,7 +215,7 @@ class Relocation:
         vms = list(self._inventory.vms.values()) if is_cut_off else []
         decided = [(vm, decision) for vm in vms if (decision := self._plan(vm))]
         hit = {vm.id for vm, _ in decided}
-        self.waits = {vm.id: wait for vm, plan in decided if (wait := self._wait(vm, plan))}
+        self._set_waits({vm.id: wait for vm, plan in decided if (wait := self._wait(vm, plan))})
         migrating = {id for id, one in self._attempts.items() if one.migration}
         self._attempts = {id: self._attempts.get(id) or _Attempts() for id in hit | migrating}
         for id in self.notes.keys() - hit - migrating:
@@ -226,16 +228,27 @@ class Relocation:
                 self._attempts[vm.id].due_since = trio.current_time()
                 self._note_stay(vm, decision, decision.why_it_stays)
             elif (why := self._why_held(vm, decision)) and not self._tasks_to_cancel(vm, decision):
+                self._attempts[vm.id].wait_for_host = None
                 self._note_stay(vm, decision, why)
             elif why or vm.id not in migrating:
                 due.append((vm, decision))
         if due:
             await self._send_away(due, nursery)
 
+    def _set_waits(self, waits: dict[VmId, Wait]) -> None:
+        before, self.waits = self.waits, waits
+        for id in sorted(before.keys() | waits.keys()):
+            shown = [one[id].to_json() if id in one else None for one in (before, waits)]
+            if shown[0] != shown[1] and (vm := self._inventory.vms.get(id)) and id in self.notes:
+                # The other nodes list a VM anew only after an event.
+                self._events.publish("vm", id, vm.name, outage=self.notes[id])
+
     def _wait(self, vm: Vm, plan: Decision) -> Wait | None:
         if plan.action == "stay" or vm.on_node_loss != "restart":
             return self._proof_wait(vm, plan)
         attempts, kind = self._attempts.get(vm.id), self._tasks.busy(vm.id)
+        if attempts and attempts.wait_for_host:
+            return attempts.wait_for_host
         is_leaving = attempts and attempts.migration and not _lost_pools(plan)
         return Wait("host_fault", task=kind) if kind and not is_leaving else None
 
@@ -276,7 +289,9 @@ class Relocation:
                 continue
             need = (need_of if migrates else need_to_recover)(vm, own, runs=True)
             node = await destinations.choose(need, decision.causes, needs[vm.id], attempts.refusals)
+            attempts.wait_for_host = None
             if isinstance(node, str):
+                attempts.wait_for_host = destinations.wait_for(need, decision.causes)
                 self._note_stay(vm, decision, node)
             elif self._why_held(vm, decision):
                 await self._cancel_tasks(vm.id, decision)
