@@ -34,17 +34,13 @@ FAILED = [
     Plan(seed=861608509, faults=10, nodes=3),
     Plan(seed=155147945, faults=10, nodes=5),
     Plan(seed=85719174, faults=10, nodes=3),
+    Plan(seed=202716401, faults=10, nodes=3),
+    Plan(seed=558475283, faults=10, nodes=5),
+    Plan(seed=517382786, faults=10, nodes=3),
+    Plan(seed=483501431, faults=10, nodes=5),
 ]
 """Add the plan of each seed that has failed, as its command gives it. A change of the product gives a
 seed another story, so also write the order of events down in ``test_findings.py``."""
-UNMENDED = {
-    Plan(seed=202716401, faults=10, nodes=3): "a taker that restarts does not keep the start order",
-    Plan(
-        seed=558475283, faults=10, nodes=5
-    ): "a VM starts before one whose pool hangs on all hosts",
-    Plan(seed=517382786, faults=10, nodes=3): "a destination's hung pool shows as no wait",
-}
-"""Seeds that show a fault which the product still has. Move one to ``FAILED`` once it passes."""
 
 
 def check(plan):
@@ -60,17 +56,6 @@ def test_a_host_loses_power_and_its_vms_run_again():
 
 @pytest.mark.parametrize("plan", FIXED + FAILED, ids=lambda plan: f"{plan.seed}-{plan.nodes}")
 def test_the_faults_of_a_seed_violate_no_check(plan):
-    check(plan)
-
-
-@pytest.mark.parametrize(
-    "plan",
-    [
-        pytest.param(plan, marks=pytest.mark.xfail(reason=why, raises=AssertionError), id=why)
-        for plan, why in UNMENDED.items()
-    ],
-)
-def test_the_faults_of_an_unmended_seed_violate_no_check(plan):
     check(plan)
 
 
