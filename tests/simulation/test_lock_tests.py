@@ -11,6 +11,7 @@ from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.host import write_fences
 from novacron.orchestration.host.write_fences import HOST_REPORTS
 from novacron.orchestration.storage import fence_reports
+from novacron.vm.storage.directory import disk_locks, nfs_mounts
 from tests.orchestration.qemu_host import create
 from tests.simulation import facts
 from tests.simulation.qemu.test_in_cluster import protected_vm
@@ -108,5 +109,36 @@ def test_a_node_that_restarts_keeps_the_fence_in_the_published_spec():
         await trio.sleep(10)
         assert promises
         assert all(one and one.locks == ("nfs",) for one in promises)
+
+    simulate(scenario, seed=1, prepare=only_nfs)
+
+
+def test_a_mount_that_changes_during_the_wait_proves_nothing_before_its_test():
+    async def scenario(world):
+        host, *others = world.hosts
+        vm = await protected_vm(world, host)
+        await trio.sleep(10)
+        world.storage.hang(host=host.name)  # So that the server keeps its locks.
+        host.power_off()
+        while not any(facts.has_record(one, vm.id) for one in others):
+            await trio.sleep(0.05)
+        read_mount, is_locked = nfs_mounts.read_mount, disk_locks.is_locked_for_takeover
+        test_locks = fence_reports.FenceReports._test_locks
+
+        async def fail(self, pool):
+            return "failed"
+
+        # The same files through a gateway, which keeps locks of its own.
+        nfs_mounts.read_mount = lambda path: read_mount(path)._replace(source="gateway:/nfs")
+        disk_locks.is_locked_for_takeover = lambda path, by_writer: False
+        fence_reports.FenceReports._test_locks = fail
+        await trio.sleep(30)
+        [heir] = [one for one in others if facts.has_record(one, vm.id)]
+        assert heir.boot.parts.inventory.get(vm.id).has_late_writes
+        assert "do not stop the other hosts" in facts.shown_on(heir, vm.id)["why"]
+        nfs_mounts.read_mount, disk_locks.is_locked_for_takeover = read_mount, is_locked
+        fence_reports.FenceReports._test_locks = test_locks
+        await trio.sleep(30)
+        assert facts.guest_hosts(world, vm.id) == [heir]
 
     simulate(scenario, seed=1, prepare=only_nfs)

@@ -23,7 +23,7 @@ from novacron.orchestration.host.fence import (
     ShutOutInterruptedError,
     check_same_stay,
 )
-from novacron.orchestration.host.write_fences import reset_wait_seconds
+from novacron.orchestration.host.write_fences import WriteFences, mount_source, reset_wait_seconds
 from novacron.pacing import stalls
 from novacron.units import VmId
 from novacron.vm.devices.registry import state_files, writable_disks
@@ -31,7 +31,6 @@ from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm, WriteFence
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.host_fence import HostFence
-from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import owned_pools, volumes_of
 
@@ -59,17 +58,14 @@ async def exposed_volumes(pools: Pools, vm: Vm, pool: str) -> tuple[list[str], l
 
 
 class LateWrites:
-    """*confirm_lease* takes a VM's id and name, and raises VmError if another node may have it.
-
-    *lock_seconds* returns for how long the server of a pool keeps the locks of a dead host.
-    """
+    """*confirm_lease* takes a VM's id and name, and raises VmError if another node may have it."""
 
     def __init__(
         self,
         host: Host,
         confirm_lease: Callable[[VmId, str], Awaitable[None]],
         former_hosts: FormerHostWrites,
-        lock_seconds: Callable[[Pool], float],
+        fences: WriteFences,
     ) -> None:
         self._events = host.events
         self._inventory = host.inventory
@@ -79,7 +75,7 @@ class LateWrites:
         self._hypervisor = host.hypervisor
         self._confirm_lease = confirm_lease
         self._former_hosts = former_hosts
-        self._lock_seconds = lock_seconds
+        self._fences = fences
         self._awaited_hosts: dict[VmId, str] = {}
         """By VM id: the lost node, if it is the only one whose watchdog the VM waits for."""
         self._confirmed_off: set[VmId] = set()
@@ -241,7 +237,7 @@ class LateWrites:
             f"waiting for the locks of its disks in pool {pool}, which {vm.taken.node_name} "
             "holds until its QEMU has ended or its NFS lease expires"
         )
-        seconds = self._lock_seconds(self._pools.get(pool))
+        seconds = self._fences.of_pool(self._pools.get(pool)).seconds
         # The VM may have been dropped since it was confirmed, and its caller is about to see that.
         end = self._exposed_since.get(vm.id, trio.current_time()) + seconds
         timed = timed_wait("locks", end - trio.current_time())
@@ -254,12 +250,20 @@ class LateWrites:
         while True:
             try:
                 # In each round: a merge of the former host may still create or delete a volume.
-                if not await fence.is_locked(*await exposed_volumes(self._pools, vm, pool)):
+                if await fence.is_locked(*await exposed_volumes(self._pools, vm, pool)):
+                    report(why)
+                elif doubt := await self._why_locks_prove_nothing(pool, fence):
+                    report(f"{why}; cannot ask for them: on this host, {doubt}")
+                else:
                     return
-                report(why)
             except VmError as exc:
                 report(f"{why}; cannot ask for them: {exc.why or exc.what}")
             await trio.sleep(LOCK_POLL_SECONDS)
+
+    async def _why_locks_prove_nothing(self, name: str, fence: HostFence) -> str:
+        """The pool may have been mounted anew since the takeover, as by a reboot. Raises VmError."""
+        pool, mount = self._pools.get(name), await fence.read_mount()
+        return self._fences.why_mount_untrusted(pool, mount_source(self._pools, pool, mount))
 
     async def _wait_for_reset(self, vm: Vm, timeout_seconds: float) -> None:
         assert vm.taken is not None

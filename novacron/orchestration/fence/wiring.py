@@ -67,7 +67,7 @@ class FenceServices(FeatureServices):
             host,
             Fence(context.hooks).confirm_lease,
             former_hosts,
-            lambda pool: self.guards.fences.of_pool(pool).seconds,
+            self.guards.fences,
         )
         self.ownership = VmOwnership(
             host,

@@ -15,6 +15,8 @@ from novacron.vm.versions import FENCE_SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron.orchestration.host.context import NodeContext
+    from novacron.vm.storage.host_fence import LockMount
+    from novacron.vm.storage.pools import Pools
 
 CACHE_SECONDS: Final = 1.0
 """A list of VMs asks once for each of them, and the answer depends on every node."""
@@ -53,6 +55,11 @@ HOST_REPORTS: Final = Collection("host-fences", HostReport)
 """By node id. A node without a shared directory has none."""
 
 
+def mount_source(pools: Pools, pool: Pool, mount: LockMount) -> str:
+    """Return what a test of the locks holds for."""
+    return f"{pools.status(pool).id} {mount.source}"
+
+
 def reset_wait_seconds(timeout_seconds: float) -> float:
     """Return how long to wait for a watchdog: it is no precise clock, and requests are under way."""
     return math.ceil(1.1 * timeout_seconds + 2.0) if timeout_seconds else 0.0
@@ -85,8 +92,18 @@ class WriteFences:
 
     def why_no_own_locks(self, pool: str) -> str:
         """Return why this host's view of the locks in *pool* proves nothing, if so."""
+        return self._own_report(pool).why_no_locks
+
+    def why_mount_untrusted(self, pool: Pool, source: str) -> str:
+        """Like :meth:`why_no_own_locks`, for a mount that may be newer than this host's report."""
+        if not (pool.shared and self._context.peers.all_nodes()):
+            return ""  # The operator has withdrawn the other hosts, so no test will ever follow.
+        report = self._own_report(pool.name)
+        return (report if report.source == source else MountReport()).why_no_locks
+
+    def _own_report(self, pool: str) -> MountReport:
         own = self._context.cluster.view(HOST_REPORTS).get(self._context.own.id)
-        return (own.pools.get(pool, MountReport()) if own else MountReport()).why_no_locks
+        return own.pools.get(pool, MountReport()) if own else MountReport()
 
     def of_pool(self, pool: Pool) -> FenceVerdict:
         """Return the fence that a shared *pool* gives the VMs of all hosts."""

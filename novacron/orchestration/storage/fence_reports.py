@@ -16,6 +16,7 @@ from novacron.orchestration.host.write_fences import (
     HOST_REPORTS,
     HostReport,
     MountReport,
+    mount_source,
 )
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.storage.drivers import pool_driver
@@ -101,14 +102,15 @@ class FenceReports:
 
     async def _examine(self, pool: Pool) -> None:
         """An absent pool keeps its report: its mount point says nothing about the mount."""
-        if (status := self._pools.status(pool)).state == "absent":
+        if self._pools.status(pool).state == "absent":
             return
         asked_at = self._asked_at(pool.name)
         try:
             mount = await pool_driver(self._pools, pool).host_fence().read_mount()
         except PoolUnavailableError:
             return
-        before, source = self._mounts.get(pool.name, MountReport()), f"{status.id} {mount.source}"
+        before = self._mounts.get(pool.name, MountReport())
+        source = mount_source(self._pools, pool, mount)
         locks = before.locks if before.source == source else "untested"
         waited_seconds = trio.current_time() - self._tested_at.get(pool.name, -math.inf)
         is_due = locks == "untested" or (locks != "passed" and waited_seconds >= RETEST_SECONDS)
