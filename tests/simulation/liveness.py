@@ -68,6 +68,8 @@ class _Watched:
     """The end of its last other wait, which that for the start order follows."""
     hindered_at: float = -math.inf
     """When it has last waited for anything but its start order, or the end of a cancelled task."""
+    ordered: tuple[object, float] | None = None
+    """The run of a node that shows a wait for the start order, and since when without a break."""
 
 
 class Liveness:
@@ -164,6 +166,7 @@ class Liveness:
             if vm.has_replica and seen.host is not hosts[0]:
                 seen.is_protected = False  # Until its new node shows a replica of its own.
             seen.written, seen.ran_at, seen.host, seen.wait = written, now, hosts[0], None
+            seen.ordered = None
         if not self.is_down(vm):
             self._read_protection(vm, seen)
         elif not vm.should_run:
@@ -193,6 +196,7 @@ class Liveness:
             seen.held_at = now
             if wait != CANCELLATION:
                 seen.hindered_at = now
+        self._observe_start_order(vm, seen)
         if (wait is None or wait.kind in PASSING) and self._awaits(vm.after, seen):
             wait = Wait("start_order")
         if wait:
@@ -281,9 +285,19 @@ class Liveness:
             if host in self._in_touch
         )
 
+    def _observe_start_order(self, vm, seen):
+        before, seen.ordered = seen.ordered, None
+        for host in self._world.hosts if vm.after else ():
+            shown = facts.shown_on(host, vm.id) if host in self._in_touch else None
+            if shown and shown.get("failover_wait", {}).get("kind") == "start_order":
+                is_same = before and before[0] is host.boot
+                seen.ordered = before if is_same else (host.boot, self._world.now)
+
     def _awaits(self, other, seen):
         is_coming = other is not None and other.should_run is not False and self.is_down(other)
         since = max(seen.ran_at + LEASE_SECONDS, seen.held_at)
+        if seen.ordered:  # Once it has begun, only a restart of that node begins it anew.
+            since = min(since, seen.ordered[1])
         return is_coming and self._world.now < since + START_ORDER_SECONDS
 
     def _awaits_returning_nodes(self, seen):
