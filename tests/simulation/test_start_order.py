@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
+from novacron.orchestration.host.power import VmPower
 from novacron.units import MIB
+from novacron.vm.errors import VmUnavailableError
 from tests.simulation import facts
 from tests.simulation.calls import call, run_task
 from tests.simulation.world import simulate
@@ -123,5 +125,30 @@ def test_a_vm_that_crashes_restarts_without_the_order():
         await host.boot.call(host.boot.parts.power.state(shop).guest.kill)
         await trio.sleep(30)
         assert facts.guest_hosts(world, shop) == [host]
+
+    simulate(scenario, seed=1)
+
+
+def test_a_start_that_fails_after_the_timeout_does_not_wait_again():
+    async def scenario(world):
+        host = world.hosts[0]
+        await create(host, "db", "nfs")
+        shop = await create(host, "shop", "ceph", after=("db",))
+        await trio.sleep(10)
+        start, failures = VmPower.start, []
+
+        async def fail(self, vm):
+            if vm.id == shop and shop in failures:
+                return await start(self, vm)
+            failures.append(vm.id)
+            raise VmUnavailableError("there is no room")
+
+        VmPower.start = fail
+        host.power_off()
+        host.power_on()
+        await host.start_node()
+        await until(lambda: shop in failures)
+        await until(lambda: facts.guest_hosts(world, shop) or waits(host, shop))
+        assert facts.guest_hosts(world, shop)
 
     simulate(scenario, seed=1)

@@ -62,6 +62,8 @@ class StartOrder:
         self._timeout_seconds = context.settings.ready_timeout
         self._catalog = catalog
         self._query_neighbours = query_neighbours
+        self._timed_out: dict[VmId, int] = {}
+        """The generation in which a VM has waited in vain. A repeated start does not wait again."""
         READINESS.serve(context.peers, self._serve)
 
     async def wait(
@@ -77,7 +79,10 @@ class StartOrder:
         """
         if (vm := self._inventory.vms.get(id)) is None or not vm.after:
             return []
-        await self._update_catalog()
+        if self._timed_out.get(id) == vm.generation:
+            return []
+        if not all(map(self._is_owned_here, vm.after)):
+            await self._update_catalog()
         pending, missed, shown = self._prerequisites(vm), [], ""
         wait = timed_wait("start_order", self._timeout_seconds)
         try:
@@ -105,6 +110,8 @@ class StartOrder:
                 self._power.report_waiting(id, "")
         if not self._is_due(vm) or is_overruled():
             return []
+        if pending:
+            self._timed_out[id] = vm.generation
         if missed := sorted([*missed, *pending.values()]):
             text = "starting VM although its dependencies are not ready"
             log.warning(text, extra={"vm": vm.name, "after": missed})
@@ -116,6 +123,9 @@ class StartOrder:
             return False
         # Neither a QEMU that only opens the disks counts, nor one from an earlier stay.
         return vm.wanted == "running" and not self._power.state(vm.id).has_run
+
+    def _is_owned_here(self, name: str) -> bool:
+        return any(map(self._power.fence.has_lease, self._inventory.vms_named(name)))
 
     async def _update_catalog(self) -> None:
         """A node that has just started has the catalog of its last run."""
