@@ -140,16 +140,25 @@ class FenceServices(FeatureServices):
         engine.is_frozen = self.fence.engine is not None and self.fence.engine.is_frozen
         service.server.on_commit = engine.detector.note_revision
         engine.publisher.on_published = self.hosted.note_published
+        cut_off = sorted(self._host.power.owed_starts.ids) if self.fence.engine else []
         self.fence.connect(engine)
         if self._context.view.state is NodeState.STOPPING:
             await engine.leave()  # The drain found no engine to tell.
         async with trio.open_nursery() as nursery:
             nursery.start_soon(engine.run)
+            for id in cut_off:
+                nursery.start_soon(self._resume_start, engine, id)
             while True:
                 position = events.number - 1
                 await events.read(position, 60.0, "vm")
                 changed = events.subjects_since(position, "vm")
                 engine.publisher.notify_changed(None if changed is None else [*map(VmId, changed)])
+
+    async def _resume_start(self, engine: Failover, id: VmId) -> None:
+        """Start a VM that an earlier engine has taken over, and whose start has ended with that."""
+        await engine.wait_settled(id)
+        if id in self.fence.marked and id in self._host.power.owed_starts.ids:
+            engine.start_soon(id)
 
     async def leave(self) -> None:
         """Suspend fail-over of this node's VMs for a planned shutdown."""

@@ -20,6 +20,7 @@ from novacron.orchestration.host.fence import Fence, guard_of
 from novacron.orchestration.host.guest_networks import Ports
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.locks import MissingLocks, locked_volume
+from novacron.orchestration.host.owed_starts import OwedStarts
 from novacron.orchestration.host.ports import check_forwarding
 from novacron.orchestration.host.run_state import Phase, RunState
 from novacron.orchestration.host.run_table import RunTable
@@ -66,7 +67,9 @@ class VmPower:
         pools: Pools,
         hypervisor: Hypervisor,
         admission: VmAdmission,
+        owed_starts: OwedStarts,
     ) -> None:
+        self.owed_starts = owed_starts
         self.fence = Fence(context.hooks)
         self._live_restores = context.hooks.live_restores
         self.live_imports = context.hooks.live_imports
@@ -167,6 +170,9 @@ class VmPower:
         async with trio.open_nursery() as adopting:
             for id, process in found.items():
                 adopting.start_soon(adopt, VmId(id), process)
+        await self.owed_starts.open(
+            lambda id: id in self._inventory.vms and not self.state(id).has_qemu
+        )
         if self.all_guests():
             nursery.start_soon(self._separate_adopted_vms)
         for vm in self._inventory.vms.values():
@@ -221,6 +227,7 @@ class VmPower:
             guest = await self._start_qemu(vm, saved, incoming=incoming, paused=paused)
             self._start_supervising_guest(guest, run_state.launched)
         await self._wait_for_qemu_start(vm, guest)
+        await self.owed_starts.settle(vm.id)
         if vm.restart_needed and self._inventory.vms.get(vm.id) is vm:
             await self._inventory.update(vm.id, restart_needed=False)
         return guest
@@ -413,15 +420,18 @@ class VmPower:
             await self._inventory.update(id, wanted="stopped")
 
     @contextlib.contextmanager
-    def retrying_start(self, id: VmId) -> Iterator[None]:
-        """Retry an automatic start that fails before QEMU launches, as if the VM had crashed."""
+    def retrying_start(self, id: VmId, *, always: bool = False) -> Iterator[None]:
+        """Retry an automatic start that fails before QEMU launches, as if the VM had crashed.
+
+        *always*: whatever its restart policy says.
+        """
         assert self._nursery is not None
         run = self.state(id).launches
         try:
             yield
         except NovaCronError:
             vm = self._vm_needing_start(id, run)
-            if vm is not None and run_state.restarts_after(vm, clean=False):
+            if vm is not None and (always or run_state.restarts_after(vm, clean=False)):
                 self._nursery.start_soon(self._restart, id, run)
             raise
 

@@ -12,6 +12,7 @@ from novacron.orchestration.host.admission import VmAdmission
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Ports
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.owed_starts import OwedStarts
 from novacron.orchestration.host.pool_evidence import NodeEvidence
 from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.host.records import RecordsWithReserve
@@ -61,7 +62,9 @@ def build_host(
         vm_settings, data, pools, processes, lambda guest: power.publish_state(guest), Ports(hooks)
     )
     admission = VmAdmission(vm_settings, records, inventory, pools, hypervisor, hooks)
-    power: VmPower = VmPower(context, inventory, tasks, pools, hypervisor, admission)
+    power: VmPower = VmPower(
+        context, inventory, tasks, pools, hypervisor, admission, OwedStarts(records)
+    )
     hooks.running_vms.provide(power.running)
     return Host(records, events, inventory, tasks, pools, hypervisor, admission, power)
 

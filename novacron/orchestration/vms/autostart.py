@@ -59,6 +59,7 @@ class Autostart:
         rebooted = not boots or boots[0].id != self._boot_id
         self._pools.is_first_run_since_boot = rebooted and bool(boots)
         left_over = set() if rebooted else set(boots[0].pending)
+        owed = self._power.owed_starts.ids
         for vm in list(self._inventory.vms.values()):
             if self._power.state(vm.id).has_qemu:
                 continue
@@ -70,7 +71,11 @@ class Autostart:
                     self._pending.add(vm.id)
                 elif vm.wanted != "running":
                     continue
-                elif vm.id in left_over or await self._should_restart_vm(vm, rebooted=rebooted):
+                elif (
+                    vm.id in owed
+                    or vm.id in left_over
+                    or await self._should_restart_vm(vm, rebooted=rebooted)
+                ):
                     self._pending.add(vm.id)
                 elif not busy:
                     await self._inventory.update(vm.id, wanted="stopped")
@@ -128,7 +133,7 @@ class Autostart:
             await self._inventory.update(vm.id, wanted="running")
         await self._wait_for_dependencies(vm, ready)
         try:
-            with self._power.retrying_start(vm.id):
+            with self._power.retrying_start(vm.id, always=vm.id in self._power.owed_starts.ids):
                 await self._power.start_when_possible(vm.id, slots, again)
         except NovaCronError as exc:
             self._power.report_failed_start(vm.id, f"autostart failed: {exc}")
@@ -137,12 +142,13 @@ class Autostart:
     async def _wait_for_dependencies(self, vm: Vm, ready: dict[VmId, trio.Event]) -> None:
         """Wait until the VMs in ``vm.after`` are ready; a timeout ends a cycle or a stuck wait."""
         others = [one for one in self._inventory.vms.values() if one.name in vm.after]
-        if self._power.keeps_order_across_nodes(vm):
-            # Its start waits for the rest, and would take these for VMs that stay off.
-            others = [one for one in others if one.id in self._always and one.wanted != "running"]
         with stalls.move_on_after(self._settings.ready_timeout) as scope:
             for other in others:
-                if other.id in ready and other.id != vm.id:
+                if self._power.keeps_order_across_nodes(vm):
+                    # Its start waits for them, but would take this one for a VM that stays off.
+                    while self._is_about_to_be_wanted(other.id):  # noqa: ASYNC110 - no event
+                        await trio.sleep(POLL_INTERVAL_SECONDS)
+                elif other.id in ready and other.id != vm.id:
                     await ready[other.id].wait()
         if scope.cancelled_caught:
             log.warning(
@@ -150,6 +156,10 @@ class Autostart:
                 self._settings.ready_timeout,
                 extra={"vm": vm.name, "after": [other.name for other in others]},
             )
+
+    def _is_about_to_be_wanted(self, id: VmId) -> bool:
+        vm = self._inventory.vms.get(id)
+        return id in self._always and vm is not None and vm.wanted != "running"
 
     async def _wait_until_vm_ready(self, vm: Vm) -> None:
         guest = self._power.state(vm.id).guest

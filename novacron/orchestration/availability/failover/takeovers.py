@@ -81,6 +81,7 @@ class Takeovers:
         self._inventory = host.inventory
         self._pools = host.pools
         self._admission = host.admission
+        self._owed_starts = host.power.owed_starts
         self._fill_to = context.settings.fill_to
         self._catalog = fencing.catalog
         self._fence = fencing.fence
@@ -216,6 +217,9 @@ class Takeovers:
         """Register another node's VM on this node; *marked* leaves it open to takeover."""
         vm, id = described.machine, described.machine.id
         changes: list[Change] = [failover_mark_record(id)] if marked else []
+        # A recovery is not marked: its task starts the VM.
+        if owes_start := marked and vm.wanted == "running":
+            changes.append(self._owed_starts.to_record(id))
         update: dict[str, object] = {"move": None, "restart_needed": False}
         for part in ("kernel", "initrd"):
             image = next((one for one in described.images if one.id == getattr(vm, part)), None)
@@ -236,6 +240,8 @@ class Takeovers:
         await self._records.apply(*changes, self._inventory.to_record(vm))
         if marked:
             self._fence.marked.add(id)
+        if owes_start:
+            self._owed_starts.ids.add(id)
         self._inventory.cache(vm)
 
     async def _discard_unfinished_saves(self, vm: Vm) -> None:
