@@ -125,9 +125,12 @@ class Host:
         if self.is_on:
             self.is_on = self.is_frozen = self.can_run = False
             self.boot_id = ""
+            # First, or a file server would hear of the processes' ends and free their locks.
+            for callback in self.on_power_off:
+                callback()
             for process in list(self.processes):
                 process.kill()
-            self._announce(self.on_power_off, "the host loses power")
+            self._announce((), "the host loses power")
 
     def power_on(self):
         """Boot the kernel, without starting the node."""

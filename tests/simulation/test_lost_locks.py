@@ -47,3 +47,17 @@ def test_a_guest_continues_if_its_destination_has_lost_its_locks_during_the_migr
         await check_writes_go_on(world, vm, destination)
 
     simulate(scenario, seed=1, prepare=only_nfs)
+
+
+def test_a_host_without_power_keeps_its_locks_until_its_lease_ends():
+    async def scenario(world):
+        host = world.hosts[0]
+        vm = await protected_vm(world, host)
+        host.power_off()
+        await trio.sleep(LEASE_SECONDS - 1)
+        assert not facts.guest_hosts(world, vm.id)
+        await trio.sleep(10)
+        [taker] = facts.guest_hosts(world, vm.id)
+        await check_writes_go_on(world, vm, taker)
+
+    simulate(scenario, seed=1, prepare=only_nfs)
