@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 import trio
 
 from tests.simulation import facts
@@ -37,12 +35,15 @@ def test_a_guest_continues_if_its_destination_has_lost_its_locks_during_the_migr
     async def scenario(world):
         source, destination, _ = world.hosts
         vm = await protected_vm(world, source)
-        hang = partial(world.storage.hang, "nfs", destination.name)
-        world.strike(hang, where=is_in("_secure_copy"))
+
+        def hang_for_a_short_lease():  # A destination that notices the hang aborts the migration.
+            world.storage.servers["nfs"].lease_seconds = 2
+            world.storage.hang("nfs", destination.name)
+            world.scheduler.call_later(3, world.storage.heal)
+
+        world.strike(hang_for_a_short_lease, where=is_in("_secure_copy"))
         await call(source, "vm.migrate", vm=vm.id, to=destination.name)
-        await trio.sleep(LEASE_SECONDS + 5)
-        world.storage.heal()
-        await trio.sleep(30)
+        await trio.sleep(45)
         assert any("(io-error)" in event.text for event in world.trace.events)
         await check_writes_go_on(world, vm, destination)
 
