@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -90,11 +90,21 @@ class TaskContext:
         await self._tasks._save_task(self._entry, self.task.model_copy(update=fields), changes)
 
     async def commit(self, *changes: Change, result: Mapping[str, Any] | None = None) -> None:
-        """Atomically apply *changes*, mark the task done and discard its undo steps."""
-        await self._tasks._mark_task_ended(self._entry, "done", changes, result=result or {})
+        """Atomically apply *changes*, mark the task done and discard its undo steps.
 
-    @contextlib.contextmanager
-    def committing(self, result: Mapping[str, Any]) -> Iterator[Callable[..., Awaitable[None]]]:
+        With *changes* it skips :attr:`Tasks.before_success`, because the caller has yet to cache
+        them. A task that must wait for that too uses :meth:`committing`.
+        """
+        if changes:
+            await self._tasks._mark_task_ended(self._entry, "done", changes, result=result or {})
+            return
+        async with self.committing(result or {}) as commit:
+            await commit()
+
+    @contextlib.asynccontextmanager
+    async def committing(
+        self, result: Mapping[str, Any]
+    ) -> AsyncIterator[Callable[..., Awaitable[None]]]:
         """Yield a :meth:`commit` after which the task shows as running until the block ends."""
         stored: list[Task] = []
 
@@ -103,6 +113,11 @@ class TaskContext:
 
         try:
             yield commit
+            if stored:
+                # A cancellation comes too late, and must not show the success any sooner.
+                with trio.CancelScope(shield=True):
+                    for wait in self._tasks.before_success:
+                        await wait(stored[0])
         finally:
             if stored:
                 self._tasks._show_end(self._entry, stored[0])
@@ -139,6 +154,8 @@ class Tasks(TaskTable):
         self._started = trio.Event()
         self._nursery: trio.Nursery | None = None
         self._before: BeforeTask | None = None
+        self.before_success: list[BeforeTask] = []
+        """Brief waits between storing a task as done and showing that."""
 
     def register(
         self,

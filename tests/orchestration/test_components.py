@@ -18,6 +18,7 @@ from novacron.orchestration.component import Orchestration
 from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.frame.peers import NodePeers, PeerStartingError
 from novacron.orchestration.frame.requests import CreateVm, DeleteVm, EditVm, OfVm, StopVm
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.storage.requests import TakeSnapshot
 from novacron.orchestration.storage.snapshots import RemoveFile
 from novacron.orchestration.vms.metrics.wiring import MetricServices
@@ -365,7 +366,7 @@ async def test_a_task_that_fails_while_the_node_stops_does_not_hang_the_stop(roo
 
     reached = trio.Event()
     async with running_node(root, SETTINGS) as node:
-        monkeypatch.setattr(TaskContext, "commit", fail_once_closed)
+        monkeypatch.setattr(Inventory, "modify", fail_once_closed)
         request = CreateVm(name="web", memory_bytes=64 * MIB, disk_bytes=MIB, start=False)
         await submit_on(node, request)
         await reached.wait()

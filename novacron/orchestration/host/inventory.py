@@ -80,6 +80,8 @@ class Inventory:
         """Stored VMs and images that cannot be read. Their files and names stay reserved."""
         self._writing = trio.Lock()
         self._volume_subscribers: list[Callable[[VmId], Awaitable[bool]]] = []
+        self.recovery_waits: list[Callable[[VmId], Awaitable[None]]] = []
+        """What :meth:`wait_recoverable` awaits."""
         self._newer: dict[VmId, dict[str, Any]] = {}
         """Raw records written by a later release, by id."""
         self._remote_names: Mapping[VmId, str] = {}
@@ -229,6 +231,11 @@ class Inventory:
         """Wait, within a limit, until other nodes can see the VM's volumes; return if they can."""
         answers = [await changed(id) for changed in self._volume_subscribers]
         return all(answers)
+
+    async def wait_recoverable(self, id: VmId) -> None:
+        """Wait briefly until ``vm recover`` would find the VM as it is. Tasks do so by themselves."""
+        for wait in self.recovery_waits:
+            await wait(id)
 
     async def wait_saved(self) -> None:
         """Wait until the changes that have begun are in :attr:`vms`."""

@@ -60,6 +60,7 @@ class PortSettings:
                 remedy=exc.remedy or "see `novacron doctor`",
             ) from exc
         await self.share(vm)
+        await self._inventory.wait_recoverable(id)
         return vm
 
     def _check_no_active_task(self, vm: Vm) -> None:

@@ -296,14 +296,13 @@ class VmImports:
                     )
             shown = summary(vm, self._power, "", "")
             result: responses.NewVmResult = {**origin, "before_start": before_start, "vm": shown}
-            await task.commit(
-                *map(self._inventory.image_to_record, named),
-                self._inventory.to_record(vm),
-                result=result | as_warning(notes),
-            )
-            for image in named:
-                self._inventory.cache_image(image)
-            self._inventory.cache(vm)
+            async with task.committing(result | as_warning(notes)) as commit:
+                await commit(
+                    *map(self._inventory.image_to_record, named), self._inventory.to_record(vm)
+                )
+                for image in named:
+                    self._inventory.cache_image(image)
+                self._inventory.cache(vm)
 
     async def _before_start(self, vm: Vm) -> list[str]:
         needs = await self._admission.before_start(vm)

@@ -479,7 +479,7 @@ class Disks:
         fence = self._overlays.fence
         if (risks := fence.risks_of(change(vm))) and not fence.risks_of(vm):
             result["warning"] = risks[0]
-        with context.committing(result) as commit:
+        async with context.committing(result) as commit:
             await self._inventory.modify(vm.id, change, commit)
 
 

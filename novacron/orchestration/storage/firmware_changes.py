@@ -198,7 +198,7 @@ class FirmwareChanges:
         if consumed is None:
             notes = notes + _consequences(vm, changed)
         warning = as_warning(notes + await notes_on_secure_boot(pools, changed))
-        with context.committing(_result(changed, [trashed], warning)) as commit:
+        async with context.committing(_result(changed, [trashed], warning)) as commit:
             await self._host.inventory.modify(vm.id, with_new_firmware, commit)
         log_new_trash_entry(trashed)
 

@@ -273,7 +273,7 @@ class VmRestores:
         await self._start_restored_vm(context, restored, target)
         if unused or not entry or target.displaced is not None:
             await self.clean_up_later(vm, gone, unused)
-        with context.committing(result) as commit:
+        async with context.committing(result) as commit:
             await self._inventory.modify(
                 vm.id,
                 lambda now: without_snapshot(now, target.id) if target.displaced else now,

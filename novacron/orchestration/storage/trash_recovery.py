@@ -122,11 +122,10 @@ class FolderRecovery:
         result: responses.VmResult = {"id": vm.id, "name": vm.name, "trash": [], **warning}
         async with self._admission.claiming(vm, Purpose.RESTORE, entry.vm):
             with trio.CancelScope(shield=True):
-                await context.commit(
-                    self._inventory.to_record(vm), Remove(FOLDER_RECORD, folder.id), result=result
-                )
-                self._inventory.cache(vm)
-                self.store.forget(folder.id)
+                async with context.committing(result) as commit:
+                    await commit(self._inventory.to_record(vm), Remove(FOLDER_RECORD, folder.id))
+                    self._inventory.cache(vm)
+                    self.store.forget(folder.id)
                 for pool in pools:
                     await trash_of(pool).remove(folder.directories[pool.name])
 

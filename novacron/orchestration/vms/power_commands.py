@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Sequence
-from functools import partial
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
@@ -313,8 +312,7 @@ class VmPowerCommands:
     ) -> None:
         if self._inventory.get(vm.id).on_node_loss == "restart":
             await self._fence.share(await self._inventory.update(vm.id, wanted=desired_state))
-        await self._inventory.modify(
-            vm.id,
-            lambda current: current.model_copy(update={"wanted": desired_state}),
-            store=partial(context.commit, result={"id": vm.id, "name": vm.name}),
-        )
+        async with context.committing({"id": vm.id, "name": vm.name}) as commit:
+            await self._inventory.modify(
+                vm.id, lambda current: current.model_copy(update={"wanted": desired_state}), commit
+            )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Collection, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import trio
@@ -214,11 +213,8 @@ class VmProvisioner:
             notes.append(arguments.note)
         notes += self._power.fence.risks_of(vm)
         result: responses.NewVmResult = {"vm": shown}
-        await self._inventory.modify(
-            vm.id,
-            lambda now: now.model_copy(update=wanted),
-            partial(context.commit, result=result | as_warning(notes)),
-        )
+        async with context.committing(result | as_warning(notes)) as commit:
+            await self._inventory.modify(vm.id, lambda now: now.model_copy(update=wanted), commit)
 
     async def _undo_create(self, undo: UndoCreate) -> Trashed:
         vm = self._inventory.vms.get(undo.id)

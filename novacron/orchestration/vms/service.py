@@ -233,6 +233,7 @@ class VmService:
         if saved.name != before.name:
             self._power.rename_guest(id, saved.name)
         await self._fence.share(saved)
+        await self._inventory.wait_recoverable(id)
         grown, note = await self.growth.apply(before, saved, caller) if resizes else (None, "")
         shown = await self.view(id)
         if grown is not None:

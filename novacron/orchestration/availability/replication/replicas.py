@@ -140,8 +140,11 @@ class Replicas:
             "copied_at": round.at,
             **warning,
         }
-        async with self._admission.claiming(clone, Purpose.CLONE):
-            await task.commit(inventory.to_record(clone), result=result)
+        async with (
+            task.committing(result) as commit,
+            self._admission.claiming(clone, Purpose.CLONE),
+        ):
+            await commit(inventory.to_record(clone))
             inventory.cache(clone)
 
     async def _remove_clone_files(self, step: RemoveCloneFiles) -> None:

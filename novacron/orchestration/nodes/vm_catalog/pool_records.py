@@ -60,6 +60,10 @@ class VmRecordsInPools:
     def pool_of_vm(self, id: str) -> str:
         return self._written[id].pool if id in self._written else ""
 
+    def written_at(self, id: str) -> float:
+        """Return the time in the VM's last record that this node has begun to write, or 0."""
+        return self._written[id].changed_at if id in self._written else 0.0
+
     def has_written(self, id: str, record: VmRecord) -> bool:
         """Return whether this data directory wrote *record*, or a later one."""
         return id in self._written and self._written[id].changed_at >= record.changed_at

@@ -37,6 +37,7 @@ from novacron.vm.versions import SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron.cluster.state.service import ClusterStateService
+    from novacron.tasks.record import Task
 
 log = logging.getLogger("novacron.catalog")
 
@@ -44,7 +45,9 @@ RETRY_SECONDS: Final = 5.0
 CONCURRENT_POOL_WRITES: Final = 4
 POOL_WRITE_SECONDS: Final = 15.0
 """How long a task waits for the pool's record before it continues anyway."""
-POLL_SECONDS: Final = 0.05
+CONFIRM_SECONDS: Final = 5.0
+"""How long the success of a command waits for a record that ``vm recover`` would read."""
+POLL_SECONDS: Final = 0.02
 
 
 class VmCatalog:
@@ -88,6 +91,8 @@ class VmCatalog:
             retry=RetryPolicy(delay=RETRY_SECONDS, factor=1),
         )
         host.inventory.subscribe_volumes(self._on_volumes_changed)
+        host.inventory.recovery_waits.append(self._wait_recoverable)
+        host.tasks.before_success.append(self._wait_for_vms_of)
 
     def view(self) -> Mapping[VmId, VmRecord]:
         """Return the catalog records of all VMs by id: a live view that may be stale."""
@@ -144,7 +149,8 @@ class VmCatalog:
             node=self._own.id,
             node_name=self._own.name,
             generation=vm.current_generation(),
-            changed_at=clock.wall(),
+            # Even if the clock was set back: `vm recover` prefers the later record.
+            changed_at=max(clock.wall(), self.pool_records.written_at(vm.id) + 0.001),
             spec=vm.model_dump(mode="json"),
             images=[image.model_dump(mode="json") for image in boot_images],
             obstacle=why,
@@ -246,6 +252,40 @@ class VmCatalog:
         spec = self.build_record(vm).for_shared_state().spec
         return any(known.spec.get(part) != spec.get(part) for part in ("disks", "snapshots"))
 
+    async def _wait_for_vms_of(self, task: Task) -> None:
+        for id in task.holds:
+            await self._wait_recoverable(VmId(id))
+
+    async def _wait_recoverable(self, id: VmId) -> None:
+        """Wait for the controllers, so that giving up abandons no write that could land late."""
+        earlier = self.pool_records.written_at(id)
+        with trio.move_on_after(CONFIRM_SECONDS):
+            while self._would_recovery_lag(id, earlier):  # noqa: ASYNC110 - two sources, briefly
+                await trio.sleep(POLL_SECONDS)
+
+    def _would_recovery_lag(self, id: VmId, earlier: float) -> bool:
+        """Return whether ``vm recover`` might miss a change of a local VM in a shared pool.
+
+        The pool may have an outdated record of the time *earlier*.
+        """
+        vm = self._inventory.vms.get(id)
+        if vm is None or not self.pool_records.is_pool_shared(vm.pool):
+            return False
+        if vm.move is not None or not _is_publishable(vm) or not self.cluster.is_in_cluster:
+            return False
+        # A recovery finds the VM, and then its pool, in the cluster state.
+        if (known := self.view().get(id)) is None:
+            return True
+        if known.generation > vm.current_generation():
+            return False  # It has been taken over.
+        if (known.name, known.spec["pool"]) != (vm.name, vm.pool):
+            return True
+        record, in_pool = self.build_record(vm), self._in_pool.get(id)
+        is_listed = not known.abridged and known.spec == record.for_shared_state().spec
+        if in_pool is not None and in_pool.spec == record.spec:
+            return not (is_listed or known.abridged or in_pool.order >= known.order)
+        return not (is_listed and known.changed_at > earlier)
+
     async def save_in_pool(self, id: VmId) -> None:
         """Update the VM's record in its shared pool, if it has one. Raises VmError."""
         vm = self._inventory.vms.get(id)
@@ -259,9 +299,10 @@ class VmCatalog:
             if (vm := self._inventory.vms.get(id)) is None:
                 return
             record = self._latest[id] = self.build_record(vm)
-            if not record.equals_ignoring_time(self._in_pool.get(id)):
+            known, in_pool = self.view().get(id), self._in_pool.get(id)
+            if not record.equals_ignoring_time(in_pool) or _is_hidden(in_pool, known):
                 self._in_pool.pop(id, None)
-                if (known := self.view().get(id)) and known.changed_at > record.changed_at:
+                if known and known.changed_at > record.changed_at:
                     # The clock was set back, and `vm recover` would prefer the older record.
                     record = record.model_copy(update={"changed_at": known.changed_at})
                 await self.pool_records.write(id, vm.pool, record)
@@ -376,6 +417,13 @@ class VmCatalog:
             if id not in self._inventory.vms and (newer or handed_over or not has_disks):
                 await self.pool_records.remove(id, pool, of_all_nodes=not has_disks)
         return has_disks, newer
+
+
+def _is_hidden(in_pool: VmRecord | None, known: VmRecord | None) -> bool:
+    """Return whether ``vm recover`` would prefer a state that the pool's record has skipped."""
+    if in_pool is None or known is None or known.abridged or known.generation != in_pool.generation:
+        return False
+    return known.changed_at > in_pool.changed_at and known.spec != in_pool.for_shared_state().spec
 
 
 def _is_publishable(vm: Vm) -> bool:

@@ -82,7 +82,7 @@ class Cdroms:
             elif guest is not None:
                 await hot_plug.unplug(self._hypervisor, guest, vm, drive)
             result = {"id": vm.id, "name": vm.name, "drive": drive.name}
-            with context.committing(result) as commit:
+            async with context.committing(result) as commit:
                 await self._inventory.modify(vm.id, partial(_with_drive, drive), commit)
 
     async def _local_iso(self, context: TaskContext, arguments: ChangeCdromTask) -> Image | None:
