@@ -42,6 +42,8 @@ class IncomingMigration:
         self.node = origin.node
         self.node_name = offer.node_name or origin.node[:8]
         self.prepare_requested, self.prepared = trio.Event(), trio.Event()
+        self.flushes = 0
+        """How often a copied disk was flushed here, which shows that its pool works."""
         self.take_requested, self.taken = trio.Event(), trio.Event()
         self.prepare_response: PrepareResponse | None = None
         self.resumed_at = 0.0

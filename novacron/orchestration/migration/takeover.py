@@ -28,7 +28,9 @@ from novacron.vm.storage.write_back import WriteBack
 RELEASE_RETRY_SECONDS = 0.1
 POOL_POLL_SECONDS = 1.0
 POOL_TIMEOUT_SECONDS = 20.0
-"""How long a pool may be absent here while the guest still runs on the source."""
+"""How long a pool may be absent here while no flush completes. A large copy can slow its checks."""
+PAUSE_SECONDS = 5.0
+"""How long a paused guest waits for a destination whose pool is absent."""
 EXIT_SECONDS = 0.5
 """After a failure, for QEMU to exit: its last words name the cause better."""
 FLUSH_INTERVAL_SECONDS = 0.1
@@ -67,7 +69,8 @@ class Takeover:
         # The watch ends after the takeover, since its cancellation would add to the downtime.
         async with trio.open_nursery() as watch:
             watch.start_soon(end_the_wait_on_failure)
-            watch.start_soon(end_the_wait_without_pool)
+            if arrival.offer.running or arrival.offer.machine.wanted == "running":
+                watch.start_soon(end_the_wait_without_pool)
             if arrival.offer.running and vm.move is not None:
                 watch.start_soon(WriteBack(self._pools, mirrored_disks(vm, vm.move.shared)).keep_up)
             with waiting:
@@ -96,12 +99,15 @@ class Takeover:
 
     async def _wait_for_absent_pool(self, arrival: IncomingMigration, vm: Vm) -> VmError:
         """QEMU hangs with its pool, and the source would keep the guest paused for as long."""
-        pools, absent_seconds = pools_of(vm, self._inventory.images), 0.0
+        pools, absent_seconds, paused_seconds = pools_of(vm, self._inventory.images), 0.0, 0.0
         while True:
+            flushes = arrival.flushes
             await trio.sleep(POOL_POLL_SECONDS)
-            if (error := self._pools.absence_error(pools)) is None:
+            if arrival.offer.running and arrival.take_requested.is_set():
+                paused_seconds += POOL_POLL_SECONDS
+            if (error := self._pools.absence_error(pools)) is None or arrival.flushes > flushes:
                 absent_seconds = 0.0
-            elif arrival.take_requested.is_set() or absent_seconds >= POOL_TIMEOUT_SECONDS:
+            elif paused_seconds > PAUSE_SECONDS or absent_seconds >= POOL_TIMEOUT_SECONDS:
                 return copy_error(error)
             else:
                 absent_seconds += POOL_POLL_SECONDS
@@ -120,9 +126,11 @@ class Takeover:
         """Make the disks durable once the source has written its last, and await the memory."""
         assert vm.move is not None
         live, shared = arrival.offer.running, vm.move.shared
-        async with mirroring.flushing(guest, exports_of(vm, shared, live=live)) as flush:
+        exports = exports_of(vm, shared, live=live)
+        async with mirroring.flushing(guest, exports) as flush:
             while live and not arrival.take_requested.is_set():
                 await flush()
+                arrival.flushes += len(exports)
                 with trio.move_on_after(FLUSH_INTERVAL_SECONDS):
                     await arrival.take_requested.wait()
             await arrival.take_requested.wait()
