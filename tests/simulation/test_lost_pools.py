@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
+from novacron.units import MIB
 from tests.simulation import facts
-from tests.simulation.calls import call, list_vms
+from tests.simulation.calls import call, list_vms, run_task
 from tests.simulation.qemu.test_in_cluster import check_writes_go_on, protected_vm
 from tests.simulation.test_findings import is_in
 from tests.simulation.world import simulate
@@ -102,3 +103,55 @@ def test_a_vm_shows_its_wait_for_the_only_host_with_room_if_that_has_had_the_fau
     wait, has_stayed = simulate(scenario, seed=1, prepare=only_nfs)
     assert (wait.get("kind"), has_stayed) == ("host_fault", True)
     assert wait["until"]
+
+
+@pytest.mark.parametrize("end", ["source", "destination"])
+def test_a_guest_that_cannot_leave_goes_on_when_its_pool_returns_after_minutes(end):
+    async def scenario(world):
+        source, destination, _ = world.hosts
+        vm = await settled_vm(world)
+        victim = source if end == "source" else destination
+        strike = hang_in(world, "_release" if victim is source else "_register", victim)
+        if victim is source:
+            world.strike(destination.kill_node, where=is_in("_release"))
+        await call(source, "vm.migrate", vm=vm.id, to=destination.name)
+        await trio.sleep(5)
+        assert strike.has_struck
+        if victim is source:
+            await destination.start_node()
+        for host in world.hosts:
+            if host is not victim:
+                await call(host, "node.cordon")
+        await trio.sleep(420)
+        world.storage.heal("nfs", victim.name)
+        await trio.sleep(30)
+        await check_writes_go_on(world, vm, victim)
+
+    simulate(scenario, seed=1, prepare=only_nfs)
+
+
+def test_a_long_copy_goes_on_while_it_only_slows_the_checks_of_its_pool():
+    async def scenario(world):
+        source, destination, _ = world.hosts
+        fields = {"name": "mail", "memory_bytes": 64 * MIB, "disk_bytes": MIB}
+        await run_task(source, "vm.create", **fields)
+        [id] = source.boot.parts.inventory.vms
+        relief, duration = trio.Event(), world.storage.duration
+
+        def relieve():
+            world.storage.duration = duration
+            relief.set()
+
+        def overload():
+            world.storage.duration = lambda: 240
+            destination.thread_gates.append(
+                lambda function, args: relief if "verify" in repr(function) else None
+            )
+            world.scheduler.call_later(50, relieve)
+
+        world.strike(overload, where=is_in("_secure_copy"))
+        await run_task(source, "vm.migrate", vm=id, to=destination.name)
+        assert relief.is_set()
+        assert facts.has_record(destination, id)
+
+    simulate(scenario, seed=1)

@@ -390,7 +390,7 @@ class MigrationDestination:
             return
         if vm.move.has_arrived:
             if (guest := self._power.state(step.id).guest) is not None:
-                with unless_fenced(self._power, vm, guest):
+                async with unless_fenced(self._power, vm, guest):
                     await guest.wait_connected(overlays.IO_TIMEOUT_SECONDS)
                     await self._takeover.resume_guest_or_stop_qemu(guest, running=step.running)
             await self._release_directory_claims(vm, vm.move)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -28,7 +28,7 @@ from novacron.orchestration.migration.routes import Routes
 from novacron.orchestration.nodes.vm_catalog.pool_records import read_pool_records
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
-from novacron.pacing import clock
+from novacron.pacing import clock, stalls
 from novacron.tasks.queue import TaskContext
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
@@ -44,6 +44,8 @@ log = logging.getLogger("novacron.vm")
 
 RETRY_SECONDS = 2.0
 OWNER_POLL_SECONDS = 0.5
+EXIT_SECONDS = 2.0
+"""QEMU closes its monitor a moment before it exits."""
 
 
 def taken_over_error(name: str) -> VmConflictError:
@@ -54,12 +56,12 @@ def taken_over_error(name: str) -> VmConflictError:
     )
 
 
-@contextlib.contextmanager
-def unless_fenced(power: VmPower, vm: Vm, guest: Guest) -> Iterator[None]:
-    """Enclose the commands that resume a guest. A hung QEMU is left to its restart policy.
+@contextlib.asynccontextmanager
+async def unless_fenced(power: VmPower, vm: Vm, guest: Guest) -> AsyncIterator[None]:
+    """Enclose the commands that resume a guest. A QEMU that exits is left to its restart policy.
 
-    For one that the watchdog has frozen, or that was given up early because its pool hangs, raise
-    VmError, so that the step is repeated.
+    For one that the watchdog has frozen, or that hangs, raise VmError, so that the step is
+    repeated: nothing else resumes the guest once QEMU responds again.
     """
     if guest.is_frozen:
         power.fence.deadline(vm.id, vm.name)
@@ -67,7 +69,9 @@ def unless_fenced(power: VmPower, vm: Vm, guest: Guest) -> Iterator[None]:
         yield
     except VmUnresponsiveError:
         power.fence.deadline(vm.id, vm.name)
-        if guest.is_hurried():
+        with stalls.move_on_after(EXIT_SECONDS):
+            await guest.ended.wait()
+        if guest.is_alive:
             raise
 
 
@@ -153,7 +157,7 @@ class Settlement:
         guest = self._power.state(vm.id).guest
         if guest is None:
             return
-        with unless_fenced(self._power, vm, guest):
+        async with unless_fenced(self._power, vm, guest):
             await guest.wait_connected(START_TIMEOUT_SECONDS)
             await overlays.recover_guest(guest)
             await mirroring.cancel_mirrors(guest)
@@ -180,7 +184,7 @@ class Settlement:
         except trio.Cancelled:
             if task.cancelled and vm.id in self._inventory.vms:
                 with trio.CancelScope(shield=True):
-                    await self._end_wait(arguments, vm)
+                    await self._end_wait(task, arguments, vm, move)
             raise
         metrics.MIGRATIONS.inc("done" if taken else "failed")
         if outcome == "lost" and not taken:
@@ -201,7 +205,8 @@ class Settlement:
             return
         # If the lease lapses now, the rollback resumes the VM once it is back.
         await task.record_undo(Stay(id=vm.id, move=move, stopped=arguments.stopped))
-        await self._reclaim_vm(arguments)
+        vm, stopped = await self._reclaim_vm(arguments)
+        await self._resume_vm_on_source(vm, stopped=stopped)
         await task.commit(result={"id": vm.id, "name": vm.name, "node": ""})
 
     async def _compete(self, task: TaskContext, vm: Vm, move: Move) -> Outcome:
@@ -220,13 +225,18 @@ class Settlement:
             return await self._routes.of(move).has_taken(vm.id, move)
         return False
 
-    async def _end_wait(self, arguments: Settle, vm: Vm) -> None:
+    async def _end_wait(self, task: TaskContext, arguments: Settle, vm: Vm, move: Move) -> None:
         if self._fence.is_contested(vm.id):
             # An operator can vouch for the destination, but not for a node that took the VM from it.
             await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
             return
         metrics.MIGRATIONS.inc("cancelled")
-        await self._reclaim_vm(arguments, overrule=True)
+        vm, stopped = await self._reclaim_vm(arguments, overrule=True)
+        try:
+            await self._resume_vm_on_source(vm, stopped=stopped)
+        except VmError:
+            await task.record_undo(Stay(id=vm.id, move=move, stopped=stopped))
+            raise
 
     async def _ask_if_destination_has_vm(self, task: TaskContext, vm: Vm, move: Move) -> bool:
         since = time.strftime("%H:%M:%S", time.localtime(clock.wall()))
@@ -238,8 +248,8 @@ class Settlement:
                 return await self._routes.of(move).has_taken(vm.id, move)
             await trio.sleep(RETRY_SECONDS)
 
-    async def _reclaim_vm(self, arguments: Settle, *, overrule: bool = False) -> None:
-        """Resume a VM on the source after a failed handover.
+    async def _reclaim_vm(self, arguments: Settle, *, overrule: bool = False) -> tuple[Vm, bool]:
+        """Record that a VM stays after a failed handover; return it, and whether it must start anew.
 
         *overrule* raises its generation above any that the destination assigned. Use it only when
         needed: it also outranks a `vm recover` done while this node was down.
@@ -254,7 +264,7 @@ class Settlement:
         vm = await self._inventory.update(arguments.id, move=None, generation=generation)
         # QEMU may have exited, e.g. if this host rebooted.
         stopped = arguments.stopped or recovered or not self._power.state(vm.id).has_qemu
-        await self._resume_vm_on_source(vm, stopped=stopped)
+        return vm, stopped
 
     async def _was_recovered(self, vm: Vm) -> bool:
         """Return whether to check ownership: the VM's pool shows a later owner or is unreadable."""
