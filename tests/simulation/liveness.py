@@ -25,8 +25,8 @@ OVERLOAD_MEMORY_SECONDS = 120.0
 HOST_FAULT_SECONDS = 35.0
 COMMON_FAULT_SECONDS = 180.0
 CANCELLATION_SECONDS = 20.0
-UNCANCELLED_TASKS = {"vm.restore", "vm.disk.move", "vm.recover"}
-"""They decide which volumes hold the disks, so the VM waits for them on a host without its pool."""
+UNCANCELLED_TASKS = {"vm.restore", "vm.recover"}
+"""They decide which volumes hold the disks. So does a disk move on a host without the pool."""
 START_ORDER_SECONDS = 120.0
 RESTART_INTERVAL_SECONDS = 300.0
 """Between two restarts for I/O errors, by docs/guide/pools.md."""
@@ -269,8 +269,12 @@ class Liveness:
                 return Wait("host_fault")
             if (task := host.boot.parts.tasks.holder(vm.id)) is None:
                 continue
-            is_awaited = need == BRIDGE or task.kind in UNCANCELLED_TASKS
-            if is_awaited or facts.is_held_by_kernel(host, task):
+            is_stuck_move = task.kind == "vm.disk.move" and need != BRIDGE
+            if (
+                task.kind in UNCANCELLED_TASKS
+                or is_stuck_move
+                or facts.is_held_by_kernel(host, task)
+            ):
                 return Wait("task", has_end=False)
             if now < max(seen.ran_at, seen.hindered_at) + CANCELLATION_SECONDS:
                 return CANCELLATION

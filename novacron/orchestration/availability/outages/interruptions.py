@@ -7,6 +7,7 @@ its volumes afterwards.
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
@@ -21,8 +22,6 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
 
-GRACE_SECONDS: Final = 30.0
-"""While the VM's pools work, a task has that long to finish."""
 CANCEL_SECONDS: Final = 1.0
 HURRY_SECONDS: Final = 15.0
 """It outlasts the next pass, which renews it."""
@@ -68,6 +67,11 @@ class Interruptions:
                     await self._tasks.cancel(task.id)
         for pool in lost_pools:
             await driver_for(self._pools, pool).drop_queued_requests()
+
+    def end_hurry(self, id: VmId) -> None:
+        """Give a QEMU whose pool has returned its time again, as for its last flush."""
+        if (guest := self._power.state(id).guest) is not None:
+            guest.hurried_until = -math.inf
 
     def end_readers(self, id: str, why: str) -> None:
         """End the backups and exports of a VM that has left: its next node merges what they read."""

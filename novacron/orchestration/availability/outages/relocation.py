@@ -27,7 +27,7 @@ from novacron.orchestration.availability.outages.core import (
     decide,
 )
 from novacron.orchestration.availability.outages.destinations import Destinations
-from novacron.orchestration.availability.outages.interruptions import GRACE_SECONDS, Interruptions
+from novacron.orchestration.availability.outages.interruptions import Interruptions
 from novacron.orchestration.availability.outages.watch import OutageWatch
 from novacron.orchestration.fence.hosted import Surrender
 from novacron.orchestration.fence.wiring import FenceServices
@@ -83,11 +83,11 @@ class _Attempts:
 
     def __init__(self) -> None:
         self.refusals = Counter[str]()
+        self.has_failed = False
         self.failed_migrations = 0
+        """Without the first."""
         self.paused_until = float("-inf")
         self.why_paused = ""
-        self.due_since = trio.current_time()
-        """Since when nothing but tasks has kept the VM here."""
         self.migration: tuple[Node, Need] | None = None
         self.wait_for_host: Wait | None = None
         """Found by the last search for a destination."""
@@ -145,7 +145,7 @@ class Relocation:
         self._fencing = fencing
         self._migration = migration
         self._known = circumstances
-        self._attempts: dict[str, _Attempts] = {}
+        self._attempts: dict[VmId, _Attempts] = {}
         self.notes: dict[VmId, str] = {}
         """By the id of each VM that an outage has hit: what it lacks, and what happens to it."""
         self.waits: dict[VmId, Wait] = {}
@@ -217,6 +217,8 @@ class Relocation:
         hit = {vm.id for vm, _ in decided}
         self._set_waits({vm.id: wait for vm, plan in decided if (wait := self._wait(vm, plan))})
         migrating = {id for id, one in self._attempts.items() if one.migration}
+        for id in self._attempts.keys() - {vm.id for vm, plan in decided if _lost_pools(plan)}:
+            self._interruptions.end_hurry(id)
         self._attempts = {id: self._attempts.get(id) or _Attempts() for id in hit | migrating}
         for id in self.notes.keys() - hit - migrating:
             self._set_note(id, "")
@@ -225,7 +227,6 @@ class Relocation:
             if vm.id in migrating and not _lost_pools(decision):
                 continue
             if decision.action == "stay":
-                self._attempts[vm.id].due_since = trio.current_time()
                 self._note_stay(vm, decision, decision.why_it_stays)
             elif (why := self._why_held(vm, decision)) and not self._tasks_to_cancel(vm, decision):
                 self._attempts[vm.id].wait_for_host = None
@@ -263,9 +264,6 @@ class Relocation:
         )
 
     def _tasks_to_cancel(self, vm: Vm, plan: Decision) -> Sequence[Task]:
-        waited_seconds = trio.current_time() - self._attempts[vm.id].due_since
-        if not _lost_pools(plan) and waited_seconds < GRACE_SECONDS:
-            return ()
         return self._interruptions.cancellable(vm, _lost_pools(plan))
 
     async def _cancel_tasks(self, id: VmId, plan: Decision) -> None:
@@ -335,6 +333,11 @@ class Relocation:
             MOVES.inc("migrate")
         elif state == "cancelled":
             attempts.pause_migrations("its migration was cancelled", CANCELLED_SECONDS)
+        elif not attempts.has_failed:
+            # The destination may be at fault, so the next pass tries another.
+            attempts.has_failed = True
+            attempts.refusals[node.id] += 1
+            self._note_stay(vm, decision, f"it cannot migrate to {node.name}: {why}")
         else:
             attempts.refusals[node.id] += 1
             attempts.failed_migrations += 1

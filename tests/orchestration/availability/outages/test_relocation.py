@@ -33,7 +33,7 @@ FAILS_OVER = {"on_node_loss": "restart", "disk_bytes": 2 * MIB}
 @pytest.fixture(autouse=True)
 def _shorter_waits(monkeypatch):
     seconds = {"CHECK": 1.0, "FAULT": 3.0, "STEADY": 1.0, "RECOVERY": 6.0, "START": 0.0}
-    seconds["MIGRATION_RETRY"] = seconds["GRACE"] = 0.0
+    seconds["MIGRATION_RETRY"] = 0.0
     # QEMU's open files do not hang here, so a firmware's late reads would end the outage.
     seconds["READS"] = 0.0
     for module in (core, relocation, service, watch, witness):
