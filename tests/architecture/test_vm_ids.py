@@ -26,6 +26,7 @@ CASTS = {
     "fence_state": {"id"},
     "ledger": {"key"},
     "lost_vms": {"id"},
+    "owed_starts": {"await self._records.ids(KIND)"},
     "sender": {"vm_id"},
     "uses": {"id"},
     # Ids in the names of volumes, directories and processes.

@@ -253,8 +253,8 @@ class VmCatalog:
         return any(known.spec.get(part) != spec.get(part) for part in ("disks", "snapshots"))
 
     async def _wait_for_vms_of(self, task: Task) -> None:
-        for id in task.holds:
-            await self._wait_recoverable(VmId(id))
+        for id in map(VmId, task.holds):
+            await self._wait_recoverable(id)
 
     async def _wait_recoverable(self, id: VmId) -> None:
         """Wait for the controllers, so that giving up abandons no write that could land late."""
