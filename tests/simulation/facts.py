@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 
+from novacron.orchestration.component import Orchestration
 from tests.simulation.bridges import BRIDGE
 from tests.simulation.disks.mounts import Hung
 
@@ -70,6 +71,13 @@ def shown_on(host, vm_id):
     parts = host.boot.parts
     [entry] = host.boot.process.read(parts.vms.summarize, [parts.inventory.vms[vm_id]])
     return entry
+
+
+def taken_at(host, vm_id):
+    """Return when the VM last failed over, by a node that may start it before it is ready."""
+    orchestration = host.boot and host.boot.components.get(Orchestration.name)
+    vm = orchestration.host.inventory.vms.get(vm_id) if hasattr(orchestration, "host") else None
+    return vm.taken.at if vm and vm.taken else None
 
 
 def locks_end(host, vm):

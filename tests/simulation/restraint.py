@@ -15,7 +15,7 @@ class Restraint:
         self._vms = {vm.id: vm for vm in workload.vms}
         self._frozen_since = {}
         self._taken_at = {}
-        """The time of each VM's last fail-over, as its node shows it."""
+        """The time of each VM's last fail-over, as its node has stored it."""
         self._began_at = {}
         """When a QEMU last began to run each VM's guest."""
         self.may_restart = False
@@ -44,7 +44,7 @@ class Restraint:
         if vm is None:
             return
         self._began_at[vm] = event.time
-        taken_at = (facts.shown_on(host, vm.id) or {}).get("taken_at")
+        taken_at = facts.taken_at(host, vm.id)
         if taken_at and taken_at != self._taken_at.get(vm):
             self._taken_at[vm] = taken_at
             self._check_failover(vm, host)
