@@ -31,6 +31,12 @@ def is_in_touch(host):
     return is_awake(host) and host.world.voters.reaches_quorum(host)
 
 
+def can_renew(host):
+    """Like :func:`is_in_touch`, but a node renews its lease and thaws its VMs before it is ready."""
+    is_up = host.boot is not None and host.boot.process.can_run
+    return is_up and host.world.voters.reaches_quorum(host)
+
+
 def has(host, need):
     """Return whether the host can use *need*, which is a pool or the bridge."""
     return host.has_uplink if need == BRIDGE else host.world.storage.is_usable(need, host.name)

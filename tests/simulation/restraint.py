@@ -66,12 +66,12 @@ class Restraint:
             self._report("start order", f"{vm.name} runs on {host} before {other.name} has started")
 
     def _stays(self, vm, since):
-        """Return whether its guest is up with a node in touch, and the fault of *since* spared it.
+        """Return whether its guest is up with a node that can renew its lease, and stays there.
 
-        It may have written since, or have just been thawed, or wait for a pool that no host has.
+        It may have written after *since*, or have just been thawed, or wait for a pool that no host has.
         """
         in_touch = [host for host in self._world.hosts if facts.is_in_touch(host)]
-        hosts = [host for host in facts.guest_hosts(self._world, vm.id) if host in in_touch]
+        hosts = [host for host in facts.guest_hosts(self._world, vm.id) if facts.can_renew(host)]
         if not hosts:
             return False
         lacks = [need for need in vm.needs if not facts.has(hosts[0], need)]
