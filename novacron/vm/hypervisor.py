@@ -292,6 +292,7 @@ class Hypervisor:
         else:
             io = await self._aio.choose(qemu, registry.writable_disks(vm), direct=direct)
         images, disks = await self.pool_access.files_to_open(vm, sandbox.read_only)
+        context = context._replace(held_layers=await self.pool_access.held_layers(vm))
         descriptors: list[int] = []
         volumes = InheritedDevices()
         try:

@@ -85,6 +85,19 @@ class PoolAccess:
         present = [path for path in sorted(paths) if await run_or_abandon(Path(path).exists)]
         return tuple(present), disks
 
+    async def held_layers(self, vm: Vm) -> dict[str, list[str]]:
+        """Return, by disk name, the backing files that a VM without locks must open without too.
+
+        Its former QEMU wrote below the published volume if it was stopped in a snapshot or merge.
+        """
+        if vm.taken is None or vm.taken.locks:
+            return {}
+        return {
+            disk.name: await driver_for(self._pools, disk.pool).layers_down_to_writer(disk.file)
+            for disk in registry.writable_disks(vm)
+            if disk.restoring is None
+        }
+
     async def before_open(self, vm: Vm, run_directory: Path, pools: Collection[str]) -> None:
         for driver in _drivers(self._pools, pools):
             await driver.require_not_full()

@@ -12,6 +12,7 @@ from novacron.vm.qemu.command_line import Option, encode_compact_json, encode_qe
 from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage.backup_chains import backing_blockdevs
+from novacron.vm.storage.block_nodes import UNLOCKED_LAYER_PREFIX
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
@@ -70,8 +71,21 @@ class Drive(Device):
         devices = self.qemu_controller_arguments(), self.qemu_frontend_arguments(vm)
         frontend = [("device", encode(device)) for device in devices if device]
         node = self.qemu_blockdev_arguments(vm, context.pools, context.disk_io)
+        if node is not None:
+            self._open_without_locks(node, context.held_layers.get(self.disk.name, ()))
         nodes = [] if node is None else [*backing_blockdevs(self.disk), node]
         return [*(("blockdev", encode_compact_json(one)) for one in nodes), *frontend]
+
+    def _open_without_locks(self, node: dict[str, Any], layers: Sequence[str]) -> None:
+        """Spell out the backing files *layers* of *node*, which do not inherit ``locking``."""
+        for depth, path in enumerate(layers):
+            node["backing"] = {
+                "driver": "qcow2",
+                "node-name": f"{UNLOCKED_LAYER_PREFIX}{self.disk.slot}-{depth}",
+                "read-only": True,
+                "file": {"driver": "file", "filename": path, "locking": "off"},
+            }
+            node = node["backing"]
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
         """Return the drive's file, if it has one. A later ISO is passed as a descriptor."""

@@ -23,6 +23,7 @@ TARGET_IS_ZERO_VERSION = (10, 1, 0)
 FDSET_PREFIX = "/dev/fdset/"
 DEVICE_DRIVER = "host_device"
 LOCKED_FILE_PREFIX = "locked-"  # of file nodes added to give a running QEMU its image lock
+UNLOCKED_LAYER_PREFIX = "unlocked-"  # of backing nodes that were opened without their image lock
 
 
 class RunningVm(Protocol):

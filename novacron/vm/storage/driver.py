@@ -489,6 +489,10 @@ class PoolDriver(PoolStorage, ABC):
         """Return the files that QEMU opens by itself below the volume, topmost first."""
         return []
 
+    async def layers_down_to_writer(self, name: str) -> list[str]:
+        """Return the paths of the volume's backing files, down to the last that a QEMU writes to."""
+        return []
+
     @abstractmethod
     async def node_name(self, guest: RunningVm, name: str) -> str | None:
         """Return QEMU's block node for a volume or image; None if it is not open."""

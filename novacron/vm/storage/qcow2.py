@@ -42,6 +42,7 @@ _SAMPLED_TABLE_BYTES = 2 * MIB
 _SAMPLED_PIECES, _PIECE_BYTES = 64, 16 * 1024
 LOCK_REQUEST = struct.Struct("hhqqi4x")
 QEMU_LOCK_BYTES = (100, 200)  # start and length of the range that QEMU locks in its open files
+QEMU_WRITE_BYTE = (101, 1)  # within that range; locked while QEMU may write to the file
 
 
 class Qcow2Header(Record):
@@ -195,8 +196,16 @@ def is_in_use(path: Path) -> bool:
         return False
 
 
-def _is_locked_by_qemu(file: BinaryIO, command: int) -> bool:
-    request = LOCK_REQUEST.pack(fcntl.F_WRLCK, os.SEEK_SET, *QEMU_LOCK_BYTES, 0)
+def has_writer(path: Path) -> bool:
+    """Return whether a QEMU has the file open for writing, which bars every other QEMU."""
+    with open(path, "rb") as file:
+        return _is_locked_by_qemu(file, fcntl.F_OFD_GETLK, QEMU_WRITE_BYTE)
+
+
+def _is_locked_by_qemu(
+    file: BinaryIO, command: int, locked: tuple[int, int] = QEMU_LOCK_BYTES
+) -> bool:
+    request = LOCK_REQUEST.pack(fcntl.F_WRLCK, os.SEEK_SET, *locked, 0)
     try:
         found = fcntl.fcntl(file, command, request)
     except OSError as exc:

@@ -502,6 +502,14 @@ class DirectoryDriver(FileSystemStorage, Qcow2Driver):
             found.append(BackingFile(path, last.header.backing_format or "raw", True))
         return found
 
+    async def layers_down_to_writer(self, name: str) -> list[str]:
+        if not self.pool.shared:
+            return []
+        paths = [file.path for file in await self.backing_files(name) if not file.is_image]
+        while paths and not await run_or_abandon(qcow2.has_writer, Path(paths[-1])):
+            paths.pop()
+        return paths
+
     async def node_name(self, guest: RunningVm, name: str) -> str | None:
         return (await block_nodes.open_files(guest)).get(
             block_nodes.file_key(self.pool.path_of(name))

@@ -57,10 +57,11 @@ async def acquire(
     """Lock the files of these format *nodes*; return False if another process holds one."""
     await block_nodes.close_unused_files(guest)
     children = await block_nodes.children(guest)
+    layers = [node for node in children if node.startswith(block_nodes.UNLOCKED_LAYER_PREFIX)]
     # A node that was merged away is gone, and QEMU locks the overlays that it opens itself.
     unlocked = [
         node
-        for node in nodes
+        for node in (*nodes, *layers)
         if node in children and not children[node].startswith(LOCKED_FILE_PREFIX)
     ]
     if not unlocked:

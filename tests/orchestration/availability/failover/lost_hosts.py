@@ -7,6 +7,8 @@ that the task has waited for, which is the oldest one that real voters could hav
 from __future__ import annotations
 
 import contextlib
+import os
+import signal
 from unittest.mock import patch
 
 import trio
@@ -116,13 +118,13 @@ STEPS = [
 
 
 class Stall:
-    """Stops a node's tasks before their step with a certain *number*, as a frozen node would.
+    """Stops a node's tasks before their step with a certain *number* or name, as a frozen node would.
 
     Before each step, a running guest fills its first MiB with a new ``value``.
     """
 
     def __init__(self, parts, number, value):
-        self._parts, self._left = parts, number
+        self._parts, self._stop_at = parts, number
         self.value, self.step, self.done = value, "", []
         self.reached, self.wake = trio.Event(), trio.Event()
 
@@ -135,8 +137,7 @@ class Stall:
             if (await guest.execute("query-status"))["running"]:
                 await write(self._parts, f"write -P {self.value % 255 + 1} 0 1M")
                 self.value = self.value % 255 + 1
-            if self._left > 0:
-                self._left -= 1
+            if self._stop_at not in (len(self.done), name):
                 self.done.append((name, self.value))
                 return
             self.step = name
@@ -169,11 +170,14 @@ class Stall:
                 self.wake.set()
 
 
-async def take_over(old, new, vm):
-    """End the QEMU on *old* as its launcher would, and start the VM on *new*."""
+async def take_over(old, new, vm, *, keeps_locks=False):
+    """End or only freeze the QEMU on *old*, as its launcher would, and start the VM on *new*."""
     old.fence.engine.is_lost = True
     spec = old.fence.engine.specs[vm.id]
-    if guest := old.power.state(vm.id).guest:
+    guest = old.power.state(vm.id).guest
+    if keeps_locks:
+        os.kill(guest.process.pid, signal.SIGSTOP)
+    elif guest:
         await guest.kill()
         await guest.settled.wait()
     assert await new.hosted.check_vms({vm.id: spec}) == {}
