@@ -488,7 +488,7 @@ class DirectoryDriver(FileSystemStorage, Qcow2Driver):
 
     async def acquire_qemu_image_locks(self, guest: RunningVm, nodes: Collection[str]) -> bool:
         is_locked = partial(image_locks.is_locked, self._pools, self.pool)
-        return await image_locks.acquire(guest, nodes, is_locked)
+        return await image_locks.acquire(guest, self.pool, nodes, is_locked)
 
     def volume_file_paths(self, name: str) -> list[str]:
         return [str(self.pool.path_of(name))]

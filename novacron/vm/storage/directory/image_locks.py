@@ -15,7 +15,12 @@ from typing import Any
 
 from novacron.pacing import stalls
 from novacron.vm.storage import block_nodes, qcow2
-from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, LOCKED_FILE_PREFIX, RunningVm
+from novacron.vm.storage.block_nodes import (
+    DISK_TIMEOUT_SECONDS,
+    LOCKED_FILE_PREFIX,
+    UNLOCKED_LAYER_PREFIX,
+    RunningVm,
+)
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.table_cache import CLUSTER_BYTES, table_cache_options
@@ -52,12 +57,22 @@ async def is_locked(pools: Pools, pool: Pool, path: Path) -> bool:
 
 
 async def acquire(
-    guest: RunningVm, nodes: Collection[str], is_in_use: Callable[[Path], Awaitable[bool]]
+    guest: RunningVm,
+    pool: Pool,
+    nodes: Collection[str],
+    is_in_use: Callable[[Path], Awaitable[bool]],
 ) -> bool:
-    """Lock the files of these format *nodes*; return False if another process holds one."""
+    """Lock the files of these format *nodes*; return False if another process holds one.
+
+    That includes the backing files in *pool* that QEMU has opened without locks.
+    """
     await block_nodes.close_unused_files(guest)
     children = await block_nodes.children(guest)
-    layers = [node for node in children if node.startswith(block_nodes.UNLOCKED_LAYER_PREFIX)]
+    if layers := [node for node in children if node.startswith(UNLOCKED_LAYER_PREFIX)]:
+        opened, root = await block_nodes.open_files(guest), block_nodes.file_key(pool.vms)
+        layers = [
+            x for path, x in opened.items() if x in layers and Path(path).is_relative_to(root)
+        ]
     # A node that was merged away is gone, and QEMU locks the overlays that it opens itself.
     unlocked = [
         node
@@ -83,10 +98,12 @@ async def _reopen_with_file_lock(
     guest: RunningVm, node: dict[str, Any], path: str, backing: str | None
 ) -> None:
     """Make a running QEMU reopen a disk file, this time with its image lock."""
+    # A commit can make a backing file the active one.
+    unmaps = node["detect_zeroes"] == "unmap" or node["node-name"].startswith(UNLOCKED_LAYER_PREFIX)
     # An option that is left out returns to its default.
     inherited = {
         "cache": {"direct": node["cache"]["direct"]},
-        "discard": "unmap" if node["detect_zeroes"] == "unmap" else "ignore",
+        "discard": "unmap" if unmaps else "ignore",
     }
     name = LOCKED_FILE_PREFIX + secrets.token_hex(8)
     # Writable also below an overlay, so that the overlay can be committed into it.

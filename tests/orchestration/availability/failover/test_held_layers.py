@@ -61,7 +61,7 @@ async def test_it_runs_and_later_locks_its_disk(hosts, tmp_path, kind, step, mer
         await tasks.wait_tidy(old)
         await old.fence.engine.claim(vm)
         former, stall = old.power.state(vm.id).guest, Stall(old, step, 1)
-        new.overlays._awaits_fence = lambda vm: not merges_first
+        new.overlays._awaits_fence = lambda vm: True
         async with trio.open_nursery() as nursery:
             with stall.installed():
                 nursery.start_soon(attempt)
@@ -72,6 +72,7 @@ async def test_it_runs_and_later_locks_its_disk(hosts, tmp_path, kind, step, mer
                     assert await mebibytes(new) == [stall.value, 1, 1, 1]
                     await write(new, "write -P 254 0 1M")
                     if merges_first:
+                        new.overlays._awaits_fence = lambda vm: False
                         await until(has_merged_what_it_can, "the merge")
                     assert not current().taken.locks
                 finally:
@@ -81,6 +82,7 @@ async def test_it_runs_and_later_locks_its_disk(hosts, tmp_path, kind, step, mer
         await until(lambda: current().taken.locks, "the locks")
         del new.overlays._awaits_fence
         await tasks.wait_tidy(new)
+        assert await mebibytes(new) == [254, 1, 1, 1]
         assert qcow2.has_writer(tmp_path / current().disks[0].file)
         await write(new, "write -P 255 0 1M")
         await tasks.assert_whole(new, "team", 255)
