@@ -133,7 +133,7 @@ class Outage:
         return node in self._doubted and not self._has_passed_for(node, RECOVERY_SECONDS, now)
 
     def fit_time(self, node: str, now: float) -> float | None:
-        """Return by when :meth:`works_on` holds if *node* passes its checks, and goes on so."""
+        """Return by when :meth:`works_on` holds if *node* keeps passing its checks."""
         streak = self._streaks.get(node)
         if streak is None or now - streak.until > FRESH_SECONDS:
             return None
