@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
+import select
 import signal
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from novacron.data_directory import DataDirectory
 from novacron.vm.qemu.local_processes import start_time
+from tests.waiting import DEADLINE
 
 
 def _processes() -> Iterator[tuple[int, int, str]]:
@@ -33,9 +35,22 @@ def end_processes(data: DataDirectory) -> None:
         for pid, _, directory in _processes()
         if directory.removesuffix(" (deleted)").startswith(place) and start_time(pid) is not None
     ]:
-        for pid in found:
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+        with ExitStack() as opened:
+            ending = []
+            for pid in found:
+                with suppress(ProcessLookupError):
+                    opened.callback(os.close, pidfd := os.pidfd_open(pid))
+                    signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+                    ending.append(pidfd)
+            for pidfd in ending:
+                _wait_for_exit(pidfd)
+
+
+def _wait_for_exit(pidfd: int) -> None:
+    """A process leaves its directory before its last thread releases its locks on disks."""
+    poller = select.poll()
+    poller.register(pidfd, select.POLLIN)
+    poller.poll(DEADLINE * 1000)
 
 
 @contextmanager
