@@ -74,6 +74,8 @@ def note_response(
     if not RULES[action].changes:
         return
     facts = caller.facts
+    if "refusal" in response:  # A plan, which has none of the change's fields.
+        return
     if action == "image.delete":
         facts["id"] = response["deleted"]
     if action in ("source.scan", "source.add", "source.edit"):

@@ -52,6 +52,7 @@ def component_classes() -> list[type[Component]]:
     from novacron.orchestration.nodes.component import Nodes
     from novacron.orchestration.nodes.shutdown.component import ClusterShutdown
     from novacron.orchestration.projects.component import Projects
+    from novacron.orchestration.promises.component import Promises
     from novacron.orchestration.scheduler.component import Scheduling
     from novacron.orchestration.sites.copies.component import SiteCopies
     from novacron.orchestration.sites.migration.component import SiteMigration
@@ -86,6 +87,7 @@ def component_classes() -> list[type[Component]]:
         Vms,
         Fencing,
         Nodes,
+        Promises,
         VmMetrics,
         GuestNetworks,
         Storage,

@@ -30,7 +30,7 @@ from novacron.component import (
 )
 from novacron.orchestration.frame.peer_routes import serve_on_demand
 from novacron.orchestration.frame.peers import PeerStartingError
-from novacron.orchestration.host.hooks import Provider
+from novacron.orchestration.host.hooks import Hook, Provider
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmUnavailableError
 
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.frame.controller import BackgroundWork
     from novacron.orchestration.host import Host
     from novacron.orchestration.host.context import NodeContext
-    from novacron.orchestration.host.hooks import Hook
+    from novacron.orchestration.host.promises import PromisePart
 
 LOAD_DELAY_SECONDS: Final = 1.0
 """After READY. Imports hold the GIL, so they would delay the first requests."""
@@ -135,6 +135,10 @@ class Feature(LoadingComponent, ObservableComponent, Generic[Services]):
             return not self.available or (self._loads_at_start and self.loaded is None)
 
         hook.provider = Provider(take, wait, is_down, self.unavailable_error)
+
+    def _promise(self, select: Callable[[Services], PromisePart]) -> None:
+        """Contribute the feature's part of what holds for a VM."""
+        self._provide(self.orchestration.hooks.promises.setdefault(self.name, Hook()), select)
 
     async def is_needed_by_running_vms(self) -> bool:
         """Return whether it cannot wait until after READY. The cluster state is not readable yet."""

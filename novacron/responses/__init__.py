@@ -25,6 +25,7 @@ from novacron.responses.node import *  # noqa: F403
 from novacron.responses.pages import *  # noqa: F403
 from novacron.responses.people import *  # noqa: F403
 from novacron.responses.placement import *  # noqa: F403
+from novacron.responses.plans import *  # noqa: F403
 from novacron.responses.pools import *  # noqa: F403
 from novacron.responses.projects import *  # noqa: F403
 from novacron.responses.provider import *  # noqa: F403

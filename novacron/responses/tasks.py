@@ -3,6 +3,7 @@
 from typing import Annotated, Literal, NotRequired, TypedDict
 
 from novacron.responses.fields import Object
+from novacron.responses.plans import Planned
 from novacron.responses.task_results import TypedResult
 
 EventKind = Literal["vm", "image", "task", "node"]
@@ -75,7 +76,7 @@ class Task(TypedDict):
     typed_result: NotRequired[Annotated[TypedResult | None, "Null unless the task is done."]]
 
 
-class TaskStarted(TypedDict):
+class TaskStarted(Planned):
     """A submitted task; poll `GET /tasks/{task}` for its progress."""
 
     task: Task

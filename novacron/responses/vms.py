@@ -3,6 +3,7 @@
 from typing import Annotated, Literal, NotRequired, TypedDict
 
 from novacron.responses.fields import Default, ManagedBy
+from novacron.responses.plans import Planned
 from novacron.responses.vm_settings import ListedSettings, OtherSettings
 from novacron.units import VmId
 
@@ -261,7 +262,7 @@ class GrowthResult(TypedDict):
     warning: Annotated[str, "What QEMU has refused; otherwise empty."]
 
 
-class Vm(OtherSettings, VmSummary):
+class Vm(Planned, OtherSettings, VmSummary):
     """Full details of a VM."""
 
     disks: list[DiskView]

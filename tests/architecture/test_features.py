@@ -37,7 +37,8 @@ def test_each_feature_declares_when_it_loads() -> None:
 
 
 def test_every_upward_call_is_a_hook() -> None:
-    assert [name for name, hook in vars(Hooks()).items() if not isinstance(hook, Hook)] == []
+    others = [name for name, hook in vars(Hooks()).items() if not isinstance(hook, Hook)]
+    assert others == ["promises"]  # A hook for each feature.
 
 
 def test_each_package_with_wiring_is_a_component_of_the_node() -> None:

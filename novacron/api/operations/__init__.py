@@ -10,7 +10,8 @@ To add an operation:
    ``changes=True`` unless the method is GET.
 4. Below ``@operation``, declare it ``@closed()`` to the members of projects, or open it with
    ``@members(fields)``.
-5. Run ``make docs``, which extends ``novacron.proto``. For a command see :mod:`novacron.cli`.
+5. If it changes a VM or what VMs rely on, plan it in :mod:`novacron.api.operations.plans`.
+6. Run ``make docs``, which extends ``novacron.proto``. For a command see :mod:`novacron.cli`.
 
 Every boot imports this package, so it imports no Pydantic records.
 """
@@ -30,6 +31,7 @@ from novacron.api.operations.node import Addresses, Node
 from novacron.api.operations.operation import Operation, Services
 from novacron.api.operations.people import Logins, Users
 from novacron.api.operations.placement import Placement
+from novacron.api.operations.plans import with_plans
 from novacron.api.operations.projects import ProjectOperations
 from novacron.api.operations.provider import IdentityProvider
 from novacron.api.operations.replicas import Replicas
@@ -93,4 +95,5 @@ _GROUPS = (
 
 def build_table(services: Services) -> tuple[Operation, ...]:
     """Return all API operations, with their handlers bound to *services*."""
-    return tuple(operation for group in _GROUPS for operation in group(services).table())
+    declared = (operation for group in _GROUPS for operation in group(services).table())
+    return tuple(with_plans(declared, services))

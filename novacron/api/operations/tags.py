@@ -30,6 +30,7 @@ TAGS: Final = (
         "network vm.nic vm.firewall",
         "Guest networks, and the NICs and firewall of a VM.",
     ),
+    Tag("plans", "plan", "Dry runs: what a change would end, destroy or refuse."),
     Tag("images", "image cluster.image", "Disk images, ISOs and kernels that VMs are made from."),
     Tag("pools", "pool", "The storage pools that hold disks and images."),
     Tag("trash", "trash cluster.trash", "Deleted VMs and disks, until they are purged."),

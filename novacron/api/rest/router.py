@@ -159,6 +159,11 @@ class Router:
             point_to_project(exc, self._services, caller, request)
             raise
         except NovaCronError as exc:
+            if operation.answer == "Plan":
+                from novacron.api.operations.plans.planning import is_unavailable, unknown_plan
+
+                if is_unavailable(exc):
+                    return unknown_plan(str(exc))
             needs_voter = operation.at_voter == "if needed" and exc.code == "state.voter_required"
             if not needs_voter or caller.via or not caller.credential:
                 raise

@@ -15,6 +15,7 @@ from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.vms.blueprint import apply_edit, needs_restart
 from novacron.orchestration.vms.cpu_model import CpuWarnings, checked_cpu_model
 from novacron.orchestration.vms.device_models import check_same_models
@@ -171,8 +172,16 @@ class VmService:
             shown["fence"], shown["fence_seconds"] = fencing.kind, fencing.seconds
             shown["fence_risk"] = fencing.risk
 
-    async def delete(self, request: DeleteVm, caller: str) -> Task:
+    def plan_delete(self, request: DeleteVm) -> Change:
         vm = self._inventory.get(request.vm)
+        return Change(
+            vms={vm.id: None},
+            removal="trashes" if request.trash else "destroys",
+            power={vm.id: "stops"} if self._power.state(vm.id).has_qemu else {},
+            check=partial(self._check_delete, vm, request),
+        )
+
+    async def _check_delete(self, vm: Vm, request: DeleteVm) -> None:
         check_unprotected(vm, f"delete {vm.name}")
         await check_no_import_writes(self._power, vm)
         if self._power.state(vm.id).has_qemu and not request.force:
@@ -180,6 +189,10 @@ class VmService:
                 f"{vm.name} is running",
                 remedy=f"stop the VM first, or force the deletion: novacron vm delete --force {vm.name}",
             )
+
+    async def delete(self, request: DeleteVm, caller: str) -> Task:
+        vm = self._inventory.get(request.vm)
+        await self._check_delete(vm, request)
         return await self._provisioner.delete(
             vm, caller=caller, force=request.force, trash=request.trash
         )

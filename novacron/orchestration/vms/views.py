@@ -38,6 +38,7 @@ if TYPE_CHECKING:
         secure_boot_warning: Never
         possible_loss_seconds: Never
         notes: Never
+        plan: Never
         taken_why: Never
 
 

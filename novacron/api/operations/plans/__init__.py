@@ -1,0 +1,80 @@
+"""Which changes are planned, and their dry runs; see docs/internals/promises.md.
+
+The dry run of the operation NAME is the operation ``plan.NAME``, whose path has ``/plans`` in front.
+It is not a field or a header, which a node of an earlier release could ignore and make the change.
+Every boot imports this module, but none of the package's others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from novacron.api.operations.operation import Operation, Response, Services
+
+if TYPE_CHECKING:
+    from novacron.api.operations.caller import Caller
+
+NAME_PREFIX: Final = "plan."
+PATH_PREFIX: Final = "/plans"
+
+_BY_MODULE: Final = {
+    "vms": """
+        vm.delete""",
+}
+"""The class ``Changes`` of each of these modules has a method for each operation, as ``vm_delete``.
+
+It takes the handler's arguments, and returns a :class:`novacron.orchestration.host.promises.Change`.
+"""
+PLANNED: Final = {name: module for module, names in _BY_MODULE.items() for name in names.split()}
+
+
+def with_plans(operations: Iterable[Operation], services: Services) -> Iterator[Operation]:
+    """Yield *operations*, of which the planned ones plan before they act, and then the dry runs."""
+    dry_runs = []
+    for operation in operations:
+        if operation.name in PLANNED:
+            dry_runs.append(_dry_run_of(operation, services))
+            handler = partial(_plan_and_change, services, operation)
+            handler.__doc__, vars(handler)["access"] = operation.handler.__doc__, operation.access
+            yield operation._replace(handler=handler)
+        else:
+            yield operation
+    yield from dry_runs
+
+
+def _dry_run_of(operation: Operation, services: Services) -> Operation:
+    handler, access = partial(_plan, services, operation), operation.access
+    handler.__doc__ = (
+        f"Show what `{operation.name}` would end, destroy or refuse, and change nothing (dry run)."
+    )
+    vars(handler)["access"] = access if access.shows == "all" else access._replace(shows="named")
+    return Operation(
+        NAME_PREFIX + operation.name,
+        operation.action,
+        operation.method,
+        PATH_PREFIX + operation.path,
+        handler,
+        operation.request,
+        answer="Plan",
+        lasts=operation.lasts,
+        orchestrated=operation.orchestrated,
+        dry_run="always",
+    )
+
+
+async def _plan(services: Services, operation: Operation, caller: Caller, request: Any) -> Response:
+    from novacron.api.operations.plans.planning import Planning
+
+    return await Planning(services).dry_run(operation, caller, request)
+
+
+async def _plan_and_change(
+    services: Services, operation: Operation, caller: Caller, request: Any
+) -> Response:
+    from novacron.api.operations.plans.planning import Planning
+
+    plan = await Planning(services).before_change(operation, caller, request)
+    response = await operation.handler(caller, request)
+    return response if plan is None else {**response, "plan": plan}

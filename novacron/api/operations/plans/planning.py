@@ -1,0 +1,104 @@
+"""Makes the plan of a call, for its dry run or for its response."""
+
+from __future__ import annotations
+
+import logging
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from novacron.api.errors import StreamInvalidError
+from novacron.api.operations.operation import Group
+from novacron.api.operations.plans import PLANNED
+from novacron.errors import (
+    ConflictError,
+    DeniedError,
+    InvalidError,
+    LimitError,
+    NotFoundError,
+    NovaCronError,
+    TransientError,
+    UnavailableError,
+)
+from novacron.orchestration.promises.component import Promises
+from novacron.pacing.timeouts import hang_timeout
+
+if TYPE_CHECKING:
+    from novacron import responses
+    from novacron.api.operations.caller import Caller
+    from novacron.api.operations.operation import Operation
+    from novacron.orchestration.host.promises import Change
+
+log = logging.getLogger("novacron.api")
+
+MAX_DELAY_SECONDS: Final = hang_timeout(5.0)
+"""How long a change waits for its plan."""
+
+
+class Planning(Group):
+    async def dry_run(self, operation: Operation, caller: Caller, request: Any) -> responses.Plan:
+        """Raises, like the operation, if the caller is denied or something named does not exist."""
+        plan = _empty_plan()
+        try:
+            change = await self._describe(operation, caller, request)
+            plan = await self._plan(change, caller)
+            if change.check is not None:
+                await change.check()
+        except (DeniedError, NotFoundError):
+            raise
+        except NovaCronError as exc:
+            if is_unavailable(exc):
+                plan["unknown"].append(f"cannot tell whether this would be refused: {exc}")
+            elif isinstance(exc, ConflictError | InvalidError | LimitError):
+                what, why, remedy = exc.what, exc.why, exc.remedy
+                plan["refusal"] = {"code": exc.code, "what": what, "why": why, "remedy": remedy}
+            else:
+                raise
+        return plan
+
+    async def before_change(
+        self, operation: Operation, caller: Caller, request: Any
+    ) -> responses.Plan | None:
+        """Return None if the plan has nothing to say. No failure of it stops the change."""
+        plan = unknown_plan(f"it took more than {MAX_DELAY_SECONDS:g} s")
+
+        async def make_plan() -> None:
+            nonlocal plan
+            try:
+                plan = await self._plan(await self._describe(operation, caller, request), caller)
+            except NovaCronError as exc:
+                plan = unknown_plan(str(exc))
+            except Exception:
+                log.exception("cannot plan %s", operation.name)
+                plan = unknown_plan("an unexpected error; see the node's log")
+
+        # In a task of its own, so that it uses up neither the call's If-Match nor its key.
+        with trio.move_on_after(MAX_DELAY_SECONDS):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(make_plan)
+        return plan if plan["effects"] or plan["unknown"] or plan["notes"] else None
+
+    async def _describe(self, operation: Operation, caller: Caller, request: Any) -> Change:
+        changes = import_module(f"{__package__}.{PLANNED[operation.name]}").Changes(self._services)
+        change: Change = await getattr(changes, operation.name.replace(".", "_"))(caller, request)
+        return change
+
+    async def _plan(self, change: Change, caller: Caller) -> responses.Plan:
+        return await (await self._use(Promises)).planner.plan(change, caller.scope.allows)
+
+
+def is_unavailable(error: NovaCronError) -> bool:
+    """Return whether *error* says nothing of the change: a node is down, or too old to plan it."""
+    return (
+        isinstance(error, TransientError | UnavailableError)
+        or error.code == StreamInvalidError.code
+    )
+
+
+def unknown_plan(why: str) -> responses.Plan:
+    return {**_empty_plan(), "unknown": [f"cannot plan this change: {why}"]}
+
+
+def _empty_plan() -> responses.Plan:
+    return {"effects": [], "omitted": 0, "refusal": None, "unknown": [], "notes": []}

@@ -1,0 +1,114 @@
+"""The terms in which features say what holds for a VM, and what a change would do.
+
+:mod:`novacron.orchestration.promises` asks each feature, and compares the answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Literal, Protocol
+
+from novacron.record import Record
+from novacron.units import VmId
+
+if TYPE_CHECKING:
+    from novacron import responses
+    from novacron.cluster.collections import collection
+    from novacron.vm.spec import Vm
+
+
+class Promise(Record):
+    """Something that was asked for a VM. It holds unless it has a *why*."""
+
+    kind: responses.PromiseKind
+    title: str
+    """A noun phrase that fits "web loses …": "fail-over", "its backups by schedule nightly"."""
+    subject: str = ""
+    """The name of the schedule, site, port or other VM."""
+    key: str = ""
+    """What tells it from others of its kind, if *subject* can be renamed."""
+    terms: str = ""
+    """What was asked for, as in "every 5 min". A plan names a difference in these."""
+    facts: str = ""
+    """What was checked, as in "on node-b, 40 s old". These vary, so a plan does not compare them."""
+    why: str = ""
+    remedy: str = ""
+
+    @property
+    def holds(self) -> bool:
+        return not self.why
+
+
+class PlacedVm(Record):
+    spec: Vm
+    node: str
+    """The id of its node."""
+    node_name: str
+
+
+class Loss(Record):
+    """Data that a change removes, and that the VM's spec does not show."""
+
+    vm: str
+    vm_id: str
+    kind: responses.PartKind
+    subject: str
+    title: str
+    """As :attr:`Promise.title`: "all that it has written since snapshot monday"."""
+    to_trash: bool = False
+
+
+class RecordChange(Record):
+    """A cluster record as it would be; None if it is deleted."""
+
+    collection_name: str
+    key: str
+    record: collection.SharedRecord | None
+
+
+class Change(Record):
+    """The world as an operation would leave it. Making one has no effect."""
+
+    vms: Mapping[VmId, PlacedVm | None] = {}
+    """None if the VM is deleted, or leaves the cluster."""
+    records: Sequence[RecordChange] = ()
+    removed_pools: Collection[str] = ()
+    removed_nodes: Collection[str] = ()
+    """By id."""
+    concerns: Collection[VmId] = ()
+    """The VMs that rely on those records, pools and nodes. Those that name *vms* are found."""
+    removal: Literal["destroys", "trashes", "keeps"] = "destroys"
+    """What happens to the VMs, disks and snapshots that *vms* lacks. keeps: they move elsewhere."""
+    losses: Sequence[Loss] = ()
+    power: Mapping[VmId, Literal["stops", "restarts", "needs_restart"]] = {}
+    notes: Sequence[str] = ()
+    unknown: Sequence[str] = ()
+    check: Callable[[], Awaitable[object]] | None = None
+    """Raises what the operation would refuse with, by the same code. Only a dry run calls it."""
+
+
+class Scene(Protocol):
+    """The VMs and the cluster's records as they are, or as a change would leave them."""
+
+    @property
+    def change(self) -> Change:
+        """Empty for the present."""
+
+    def vm(self, id: VmId) -> PlacedVm | None: ...
+
+    def present(self, id: VmId) -> PlacedVm | None:
+        """Return the VM as it is now, which is what the checked facts are about."""
+
+    def related(self, vm: Vm, name: str) -> PlacedVm | None:
+        """Return the VM that *name* means in the start order or an affinity of *vm*."""
+
+    def view(self, records: collection.Collection[collection.T]) -> Mapping[str, collection.T]:
+        """Like the cluster's view, never keep it across ``await``."""
+
+
+PromisePart = Callable[[Scene, PlacedVm], Awaitable[Iterable[Promise]]]
+"""A feature's promises to one VM, of any node.
+
+It reads what this node knows, asks no other, and looks only at what concerns that VM. A promise that
+a change asks for holds in that scene if nothing is known to stand in its way.
+"""

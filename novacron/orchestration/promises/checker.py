@@ -1,0 +1,63 @@
+"""The one function that says what holds for a VM."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.host.promises import Change, PlacedVm, Promise, PromisePart, Scene
+from novacron.orchestration.promises.scenes import ChangedScene
+from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron.orchestration.frame.cluster_records import ClusterRecords
+    from novacron.orchestration.host.hooks import Hook
+    from novacron.orchestration.promises.known_vms import KnownVms
+
+
+class Checked(Record):
+    """The promises to one VM, by the component that makes them."""
+
+    parts: Mapping[str, list[Promise]]
+    unknown: Mapping[str, str]
+    """A sentence for each component that could not answer."""
+
+    @property
+    def promises(self) -> list[Promise]:
+        return [promise for part in self.parts.values() for promise in part]
+
+
+class PromiseChecker:
+    def __init__(
+        self, vms: KnownVms, cluster: ClusterRecords, parts: Mapping[str, Hook[PromisePart]]
+    ) -> None:
+        self._vms = vms
+        self._cluster = cluster
+        self._parts = parts
+
+    def scene(self, change: Change | None = None) -> Scene:
+        """Return the present, or what *change* would make of it."""
+        return ChangedScene(self._vms, self._cluster, change or Change())
+
+    async def check(self, scene: Scene, vm: PlacedVm) -> Checked:
+        """Return what was asked for *vm*, and whether each holds in *scene*."""
+        parts, unknown = {}, {}
+        for name, hook in self._parts.items():
+            try:
+                if hook.is_down:
+                    raise hook.unavailable_error()
+                part = hook.loaded or await hook.use()
+                parts[name] = [*await part(scene, vm)]
+            except NovaCronError as exc:
+                unknown[name] = f"cannot check what component {name} promises: {exc}"
+        return Checked(parts, unknown)
+
+    def why_stale(self) -> str:
+        """Return why this node's copy of the cluster's records may be out of date, if it may."""
+        if self._cluster.is_complete:
+            return ""
+        return (
+            "this node cannot confirm that its copy of the cluster's records is current, as it has "
+            "no quorum; schedules, protections and the VMs of other nodes may have changed"
+        )

@@ -1,0 +1,25 @@
+"""The component that says what holds for a VM, and plans changes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar
+
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.feature import Feature, Loads
+from novacron.orchestration.vms.component import Vms
+
+if TYPE_CHECKING:
+    from novacron.orchestration.promises.wiring import PromiseServices
+
+
+class Promises(Feature["PromiseServices"]):
+    name: ClassVar[str] = "promises"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
+
+    def __init__(self, orchestration: Orchestration, vms: Vms) -> None:
+        super().__init__(orchestration, vms)
+
+    def build(self) -> PromiseServices:
+        from novacron.orchestration.promises.wiring import PromiseServices
+
+        return PromiseServices(self.host, self.context)

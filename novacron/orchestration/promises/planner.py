@@ -1,0 +1,77 @@
+"""Plans a change: what holds for the VMs that it concerns, before and after."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.promises import effects
+from novacron.units import VmId
+
+if TYPE_CHECKING:
+    from novacron import responses
+    from novacron.orchestration.host.promises import Change, Scene
+    from novacron.orchestration.promises.checker import PromiseChecker
+    from novacron.orchestration.promises.known_vms import KnownVms
+
+MAX_EFFECTS: Final = 1000
+"""The others are counted. A schedule may cover 10,000 VMs."""
+
+
+class Planner:
+    def __init__(self, vms: KnownVms, checker: PromiseChecker) -> None:
+        self._vms = vms
+        self._checker = checker
+
+    async def plan(self, change: Change, may_show: Callable[[str], bool]) -> responses.Plan:
+        """Return the effects of *change* on the VMs whose names the caller *may_show*."""
+        before, after = self._checker.scene(), self._checker.scene(change)
+        found = [*map(effects.of_loss, change.losses)]
+        unknown = dict.fromkeys(filter(None, (*change.unknown, self._checker.why_stale())))
+        for id in self._concerned(change, before):
+            await trio.lowlevel.checkpoint()
+            try:
+                found += await self._effects_on(id, before, after, unknown)
+            except NovaCronError as exc:
+                unknown[exc.what] = None
+        found = [effect for effect in found if may_show(effect["vm"])]
+        found.sort(key=lambda one: (effects.BY_GRAVITY.index(one["outcome"]), one["vm"].lower()))
+        return {
+            "effects": found[:MAX_EFFECTS],
+            "omitted": max(0, len(found) - MAX_EFFECTS),
+            "refusal": None,
+            "unknown": [*unknown],
+            "notes": [*change.notes],
+        }
+
+    def _concerned(self, change: Change, before: Scene) -> list[VmId]:
+        ids = dict.fromkeys([*change.vms, *change.power, *change.concerns])
+        for id, changed in change.vms.items():
+            for vm in filter(None, (before.vm(id), changed)):
+                ids |= dict.fromkeys(self._vms.naming(vm.spec))
+        return [*ids]
+
+    async def _effects_on(
+        self, id: VmId, before: Scene, after: Scene, unknown: dict[str, None]
+    ) -> list[responses.PlanEffect]:
+        old, new = before.vm(id), after.vm(id)
+        if (vm := old or new) is None:
+            return []
+        was = await self._checker.check(before, old) if old else None
+        now = await self._checker.check(after, new) if new else None
+        silent = {**(was.unknown if was else {}), **(now.unknown if now else {})}
+        unknown |= dict.fromkeys(silent.values())
+        # A component that answers only once must not seem to end or begin its promises.
+        promises_before, promises_after = (
+            [one for name, part in side.parts.items() if name not in silent for one in part]
+            if side
+            else []
+            for side in (was, now)
+        )
+        found = [*effects.of_promises(vm.spec, promises_before, promises_after)]
+        if old is not None:
+            found += effects.of_hardware(after.change, old.spec, new.spec if new else None)
+        return found
