@@ -13,7 +13,16 @@ from typing import TYPE_CHECKING, Final
 
 from pydantic import Field
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    BOOKKEEPING,
+    TRANSIENT,
+    Collection,
+    Decision,
+    Note,
+    Restore,
+    Saved,
+    SharedRecord,
+)
 from novacron.network.members import MAX_INCARNATION, MAX_TEXT_CHARS, Member
 
 if TYPE_CHECKING:
@@ -33,7 +42,11 @@ class MemberRecord(SharedRecord):
     by_operator: bool = False
 
 
-MEMBERS: Final = Collection("members", MemberRecord)
+def _restore_member(restore: Restore, key: str, member: MemberRecord) -> Decision:
+    return Decision(member, None if member.removed else Note(f"node {member.name}"))
+
+
+MEMBERS: Final = Collection("members", MemberRecord, Saved(_restore_member))
 
 
 class CertificateRecord(SharedRecord):
@@ -53,7 +66,7 @@ class CertificateRecord(SharedRecord):
     node_revoked: bool
 
 
-CERTIFICATES: Final = Collection("certificates", CertificateRecord, voters_only=True)
+CERTIFICATES: Final = Collection("certificates", CertificateRecord, BOOKKEEPING, voters_only=True)
 
 
 class ConfirmedRemoval(SharedRecord):
@@ -67,7 +80,7 @@ class ConfirmedRemoval(SharedRecord):
     """The incarnation that was removed; later ones are unaffected."""
 
 
-CONFIRMED_REMOVALS: Final = Collection("removals", ConfirmedRemoval, voters_only=True)
+CONFIRMED_REMOVALS: Final = Collection("removals", ConfirmedRemoval, TRANSIENT, voters_only=True)
 
 
 def to_member_record(

@@ -203,6 +203,14 @@ class RemovedNode(TypedDict):
     lost_copies: NotRequired[Annotated[list[LostCopy], "The copies of other sites that it held."]]
 
 
+class RecordNote(TypedDict):
+    """A record that a cluster restore brings back, or that a cluster backup lacks."""
+
+    kind: Annotated[str, "The record's collection, such as backup-targets."]
+    text: str
+    command: Annotated[str, "Adds the record again, or puts it in force again; may be empty."]
+
+
 class ClusterBackupPart(TypedDict):
     """A part of a backup file."""
 
@@ -210,6 +218,7 @@ class ClusterBackupPart(TypedDict):
     size_bytes: Annotated[int, "Size of the whole backup file."]
     records: int
     data: Annotated[str, "This part of the backup file, base64-encoded."]
+    lacking: NotRequired[Annotated[list[RecordNote], "What the cluster has and the file lacks."]]
 
 
 class ClusterBackupUpload(TypedDict):
@@ -227,5 +236,9 @@ class ClusterRestore(TypedDict):
     restored: Annotated[dict[str, int], "Number of restored records, by collection."]
     tokens_left_out: Annotated[int, "Skipped API tokens; with_tokens restores them."]
     dry_run: bool
-    conflicts: Annotated[list[str], "Networks and rights in projects that were skipped, and why."]
+    conflicts: Annotated[list[str], "Records and rights that were skipped, and why."]
     people_left_out: NotRequired[Annotated[int, "Skipped users and groups."]]
+    revived: NotRequired[Annotated[list[RecordNote], "What returns, or replaces a record."]]
+    lacking: NotRequired[Annotated[list[RecordNote], "What neither the file nor the cluster has."]]
+    names_what_it_lacks: NotRequired[bool]
+    """False for the file of an earlier release; `lacking` then has every kind that no file holds."""

@@ -20,7 +20,7 @@ from novacron.api.errors import ForbiddenError, UnauthenticatedError
 from novacron.api.logins.accounts import QUORUM_TIMEOUT_SECONDS, Accounts
 from novacron.api.logins.person import Rights, rights_of
 from novacron.api.logins.records import GROUPS, PROVIDER_KEY, PROVIDERS, USERS, User
-from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection
+from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, Note, Omitted
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.store import MAX_CHANGES
 from novacron.cluster.tokens.lookups import (
@@ -68,7 +68,17 @@ class MemberToken(TokenRecord):
         return {**view, "owner": self.owner}
 
 
-MEMBER_TOKENS: Final = Collection(f"member-tokens{SECRET_SUFFIX}", MemberToken, voters_only=True)
+MEMBER_TOKENS: Final = Collection(
+    f"member-tokens{SECRET_SUFFIX}",
+    MemberToken,
+    Omitted(
+        Note(
+            "the tokens that members have created for themselves",
+            "novacron token create NAME --role ROLE --project PROJECT",
+        )
+    ),
+    voters_only=True,
+)
 
 
 def role_in(project: str, rights: Rights) -> Role | None:

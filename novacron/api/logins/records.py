@@ -6,9 +6,21 @@ Times are seconds since the epoch.
 from __future__ import annotations
 
 import hashlib
+import secrets
+import shlex
 from typing import Final
 
-from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    SECRET_SUFFIX,
+    TRANSIENT,
+    Collection,
+    Decision,
+    Note,
+    Omitted,
+    Restore,
+    Saved,
+    SharedRecord,
+)
 from novacron.security.access.roles import Role
 
 TEMPORARY_MARK: Final = ":temporary"
@@ -87,15 +99,58 @@ class Provider(SharedRecord):
     proxy: str = ""
 
 
-USERS: Final = Collection("users", User, voters_only=True)
+def _restore_user(restore: Restore, name: str, user: User) -> Decision:
+    """No earlier login fits the restored user, who has no second factor yet."""
+    renewed = user.model_copy(update={"generation": secrets.token_hex(8), "has_totp": False})
+    if user.issuer:
+        return Decision(renewed, Note(f"user {name}"))
+    command = f"novacron user reset {shlex.quote(name)} --password{' --totp' * user.has_totp}"
+    return Decision(renewed, Note(f"user {name}, without a password", command))
+
+
+def _restore_group(restore: Restore, key: str, group: Group) -> Decision:
+    return Decision(group, Note(f"the roles of group {group.name}"))
+
+
+def _describe_omitted_provider(key: str, provider: Provider) -> Note:
+    words = ["novacron", "provider", "set", provider.issuer, "--client-id", provider.client_id]
+    words += ["--label", provider.label, "--scopes", provider.scopes]
+    words += ["--name-claim", provider.name_claim, "--groups-claim", provider.groups_claim]
+    words += [] if provider.client_secret else ["--public"]
+    words += ["--provider-ca", "FILE"] if provider.ca_certificate else []
+    words += ["--proxy", "URL"] if provider.proxy else []  # Its URL may hold a password.
+    return Note(f"the identity provider {provider.label}", shlex.join(words))
+
+
+USERS: Final = Collection("users", User, Saved(_restore_user, access="people"), voters_only=True)
 """By name."""
-CREDENTIALS: Final = Collection(f"credentials{SECRET_SUFFIX}", Credentials, voters_only=True)
+CREDENTIALS: Final = Collection(
+    f"credentials{SECRET_SUFFIX}",
+    Credentials,
+    Omitted(
+        Note(
+            "the passwords and second factors of local users",
+            "novacron user reset USER --password --totp",
+        )
+    ),
+    voters_only=True,
+)
 """Of local users, by name."""
-GROUPS: Final = Collection("groups", Group, voters_only=True)
+GROUPS: Final = Collection(
+    "groups", Group, Saved(_restore_group, access="people"), voters_only=True
+)
 """By :func:`group_key`."""
-LOGINS: Final = Collection(f"logins{SECRET_SUFFIX}", Login, voters_only=True)
+LOGINS: Final = Collection(f"logins{SECRET_SUFFIX}", Login, TRANSIENT, voters_only=True)
 """By id. Revoking a login deletes it."""
-PROVIDERS: Final = Collection(f"providers{SECRET_SUFFIX}", Provider, voters_only=True)
+PROVIDERS: Final = Collection(
+    f"providers{SECRET_SUFFIX}",
+    Provider,
+    Omitted(
+        Note("the identity provider", "novacron provider set ISSUER --client-id ID"),
+        _describe_omitted_provider,
+    ),
+    voters_only=True,
+)
 PROVIDER_KEY: Final = "oidc"
 
 

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Mapping
 from typing import TYPE_CHECKING
+
+import trio
 
 from novacron.api.errors import NotHereError
 from novacron.api.operations.operation import Group, closed, operation
 from novacron.cluster.state.backup_file import backup_restore_error
 from novacron.orchestration.nodes.component import Nodes
-from novacron.pacing import clock
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
     from novacron.cluster.state.component import StateComponent
+    from novacron.cluster.state.record_kinds import RecordKinds
 
 
 class SharedState(Group):
@@ -54,7 +55,8 @@ class SharedState(Group):
     ) -> responses.ClusterBackupPart:
         """Download a backup of the cluster's records, one part per request. Repeat with the id and
         the next offset until the file is complete."""
-        return await (await self._state.backups()).download(request.id, request.offset)
+        backups = await self._state.backups()
+        return await backups.download(request.id, request.offset, await _record_kinds())
 
     @operation("cluster.upload_backup", "POST /cluster/restore/parts", action="cluster.restore")
     @closed()
@@ -82,14 +84,15 @@ class SharedState(Group):
         self, caller: Caller, request: requests.RestoreCluster
     ) -> responses.ClusterRestore:
         """Restore the records of an uploaded backup that are missing from the cluster state.
-        Existing records are kept, no VM is started, and revocations stay in effect."""
+        Existing records are kept, no VM is started, and revocations stay in effect. Backup
+        schedules return paused, and site protections with the longest history."""
         caller.target = f"{'dry-run' if request.dry_run else 'backup'}:{request.id}"
         backups = await self._state.backups()
         if not request.dry_run:
             await self._services.use_logins().accounts.delete_logins_without_rights()
         return await backups.restore(
             request.id,
-            _restorable,
+            await _record_kinds(),
             dry_run=request.dry_run,
             with_tokens=request.with_tokens,
         )
@@ -107,13 +110,7 @@ class SharedState(Group):
         return state
 
 
-def _restorable(
-    saved: Mapping[str, bytes], live: Mapping[str, bytes]
-) -> tuple[Mapping[str, bytes], list[str]]:
-    from novacron.orchestration.networks.restored_networks import without_conflicts
-    from novacron.orchestration.projects.namesakes import without_ended_rights
-    from novacron.orchestration.sites.recovery.restored_records import without_outdated
+async def _record_kinds() -> RecordKinds:
+    from novacron.api.operations.record_kinds import record_kinds
 
-    records, conflicts = without_conflicts(without_outdated(saved), live)
-    records, ended = without_ended_rights(records, live, clock.wall())
-    return records, conflicts + ended
+    return await trio.to_thread.run_sync(record_kinds)

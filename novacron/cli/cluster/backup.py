@@ -6,7 +6,8 @@ import argparse
 import base64
 import os
 import sys
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 
 
 MAX_FILE_BYTES: Final = 64 * 1024**2
+MAX_NAMED_PER_KIND: Final = 50
+"""Of records that need no command, such as those of thousands of VMs."""
 
 
 def back_up_cluster(args: argparse.Namespace) -> int:
@@ -59,9 +62,13 @@ def back_up_cluster(args: argparse.Namespace) -> int:
     except OSError as exc:
         raise ArgumentError(f"cannot write {path}", why=exc.strerror or str(exc)) from exc
     summary = {"file": str(path), "size_bytes": len(data), "records": part["records"]}
-    return print_result(
-        args, summary, f"Saved {format_count(part['records'], 'record')} to {path}."
+    lacking = part.get("lacking", [])
+    text = f"Saved {format_count(part['records'], 'record')} to {path}."
+    text += _format_notes(
+        "The file holds no secrets, so it lacks the following. Keep their secrets outside the cluster, to add them again after a restore:",
+        lacking,
     )
+    return print_result(args, summary | {"lacking": lacking}, text)
 
 
 def _fetch_backup_part(retrying: RetryingClient, request: Mapping[str, object]) -> Any:
@@ -110,18 +117,42 @@ def _format_restore_summary(response: responses.ClusterRestore, verb: str) -> st
         f"{cell(response['created'])}."
     )
     text += "".join(f"\n  {cell(name)}: {count}" for name, count in sorted(restored.items()))
+    text += _format_notes(
+        "These would return:" if response.get("dry_run") else "These have returned:",
+        response.get("revived", ()),
+    )
     text += "".join(f"\nSkipped {cell(one)}" for one in response.get("conflicts", ()))
     if response["tokens_left_out"]:
         text += f"\nAPI tokens skipped because they may have been revoked since: {response['tokens_left_out']}. Use --with-tokens to restore them."
     if people := response.get("people_left_out"):
         text += f"\nUsers and groups skipped because they may have been removed since: {people}. They return only with --with-tokens, after --start-over or into a cluster that has none. If the state was lost, first remove the users and groups that you have added since."
-    return text
+    heading = "Neither the file nor the cluster has the following. Add again what you still need:"
+    if not response.get("names_what_it_lacks"):
+        heading = "The file is from an earlier release, and does not say what it lacks. No such file has the following, so add again what the cluster had:"
+    return text + _format_notes(heading, response.get("lacking", ()))
+
+
+def _format_notes(heading: str, notes: Sequence[responses.RecordNote]) -> str:
+    lines, counts = [], Counter[str]()
+    for note in notes:
+        if note["command"]:
+            lines += [f"  {cell(note['text'])}", f"    {cell(note['command'])}"]
+            continue
+        counts[note["kind"]] += 1
+        if counts[note["kind"]] <= MAX_NAMED_PER_KIND:
+            lines.append(f"  {cell(note['text'])}")
+    lines += (
+        f"  and {count - MAX_NAMED_PER_KIND} more of the {cell(kind)}"
+        for kind, count in counts.items()
+        if count > MAX_NAMED_PER_KIND
+    )
+    return "\n".join(["", heading, *lines]) if lines else ""
 
 
 COMMANDS = [
     Command(
         "backup - Back up the cluster state to a file",
-        "Save the cluster state to FILE, readable only by you: members, VMs, images, pools,\ncertificates and token hashes. The backup contains no disks and no keys.",
+        "Save the cluster state to FILE, readable only by you: members, VMs, images, pools,\ncertificates and token hashes. The backup contains no disks and no keys, so it lacks backup targets,\nalert receivers and the like. The command names them, with the commands that add them again.",
         {"novacron cluster backup /mnt/backup/cluster-$(date +%F).backup": "run on any node"},
         back_up_cluster,
         argument("FILE", "backup file to write", type=Path),
@@ -129,7 +160,7 @@ COMMANDS = [
     ),
     Command(
         "restore - Restore missing records from a backup",
-        "Restore the records in FILE that are missing from the cluster state, for example after\n`cluster recover --start-over`. Existing records are kept, no VM is started, and revocations\nstay in effect. Shows the plan and asks for confirmation. FILE may be up to 64 MiB.",
+        "Restore the records in FILE that are missing from the cluster state, for example after\n`cluster recover --start-over`. Existing records are kept, no VM is started, and revocations\nstay in effect. Backup schedules return paused. Shows what returns and what the file lacks, and\nasks for confirmation. FILE may be up to 64 MiB.",
         {"novacron cluster restore /mnt/backup/cluster-2026-05-01.backup": "run on a voter"},
         restore_cluster,
         argument("FILE", "file from `cluster backup`", type=Path),

@@ -1,7 +1,7 @@
 """Backs up the cluster's records and restores those that are missing.
 
-A restore never overwrites a record, since an older one could start a VM twice or undo a revocation.
-Heartbeats and VM ownership are not backed up.
+Each collection declares how it is saved and restored, and ``record_kinds.py`` applies those rules.
+Heartbeats and VM ownership are in no collection, and are not backed up.
 
 Files are transferred in chunks, to stay within the API's size limits.
 """
@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import base64
 import json
-import math
 import secrets
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -18,12 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from novacron.cluster.collections.collection import (
-    PREFIX,
-    SECRET_SUFFIX,
-    VOTERS_ONLY_PREFIX,
-    prefix_of,
-)
+from novacron.cluster.collections.collection import PREFIX, Access, prefix_of
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.state import backup_file
 from novacron.cluster.state.backup_file import MAX_FILE_BYTES, Backup, backup_restore_error
@@ -46,36 +40,21 @@ from novacron.cluster.state.store import (
     Entry,
     Expect,
     Put,
-    check_commit,
 )
 from novacron.files import documents
 from novacron.pacing import clock
 
 if TYPE_CHECKING:
     from novacron import responses
+    from novacron.cluster.state.record_kinds import RecordKinds
 
 CHUNK_BYTES: Final = 512 * 1024
 MAX_TRANSFERS: Final = 2
 """Files held in memory per direction; a new one evicts the oldest."""
 MAX_BATCH_RECORDS: Final = 50
 MAX_ATTEMPTS: Final = 10
-_API_TOKENS: Final = f"{VOTERS_ONLY_PREFIX}api-tokens/"
-_USERS: Final = f"{VOTERS_ONLY_PREFIX}users/"
-_PEOPLE: Final = (_USERS, f"{VOTERS_ONLY_PREFIX}groups/")
-"""Restored only along with tokens, since a missing one may have been removed."""
 _UNFINISHED_KEY: Final = f"{CLUSTER_PREFIX}unfinished-restore"
 """Names the backup whose tokens or people are partly restored, and which of the two may return."""
-_VMS: Final = f"{PREFIX}vms/"
-_RESTORABLE_TRUST_PREFIXES: Final = (
-    f"{VOTERS_ONLY_PREFIX}certificates/",
-    f"{VOTERS_ONLY_PREFIX}project-deletions/",
-    f"{VOTERS_ONLY_PREFIX}projects/",
-    f"{VOTERS_ONLY_PREFIX}revocations/",
-)
-"""The other voter-only records are tokens, and a missing one may have been revoked or used."""
-
-Screen = Callable[[Mapping[str, bytes], Mapping[str, bytes]], tuple[Mapping[str, bytes], list[str]]]
-"""Given the saved and the live records, returns the saved ones that fit, and what does not."""
 
 
 class ClusterBackups:
@@ -90,31 +69,36 @@ class ClusterBackups:
         self._engines = engines
         self._collections = collections
         self._clusters = clusters
-        self._downloads: dict[str, tuple[bytes, int]] = {}
+        self._downloads: dict[str, tuple[bytes, int, list[responses.RecordNote]]] = {}
         self._uploads: dict[str, bytearray] = {}
         self._restoring = trio.Lock()
 
-    async def download(self, id: str, offset: int) -> responses.ClusterBackupPart:
+    async def download(
+        self, id: str, offset: int, kinds: RecordKinds
+    ) -> responses.ClusterBackupPart:
         """Return the metadata and a chunk of backup *id*, or of a new one. Raises StateError."""
         if not id:
             # Read first, so that a state reset in between is not taken to predate the backup.
             started_over = await self._read_state_reset_marker()
             listing = await self._store.list(PREFIX)
-            records = {
-                entry.key: entry.value
-                for entry in listing.entries
-                if not prefix_of(entry.key).endswith(f"{SECRET_SUFFIX}/")
-            }
-            backup = Backup(self._clusters[0], clock.wall(), started_over, records)
+            records, omitted = kinds.split({entry.key: entry.value for entry in listing.entries})
+            backup = Backup(self._clusters[0], clock.wall(), started_over, records, omitted)
             encoded = await trio.to_thread.run_sync(backup_file.encode, backup)
-            id = _register_backup_transfer(self._downloads, (encoded, len(records)))
+            content = encoded, len(records), kinds.lacking(backup, {})
+            id = _register_backup_transfer(self._downloads, content)
         if id not in self._downloads:
             raise _backup_transfer_lost_error()
-        data, count = self._downloads[id]
+        data, count, lacking = self._downloads[id]
         if offset + CHUNK_BYTES >= len(data):
             del self._downloads[id]
         part = base64.b64encode(data[offset : offset + CHUNK_BYTES]).decode()
-        return {"id": id, "size_bytes": len(data), "records": count, "data": part}
+        return {
+            "id": id,
+            "size_bytes": len(data),
+            "records": count,
+            "data": part,
+            "lacking": lacking,
+        }
 
     def upload(self, id: str, offset: int, data: bytes) -> str:
         """Append a chunk to upload *id*, or start one; return its id. Raises BackupInvalidError."""
@@ -129,7 +113,7 @@ class ClusterBackups:
         return id
 
     async def restore(
-        self, id: str, screen: Screen, *, dry_run: bool, with_tokens: bool
+        self, id: str, kinds: RecordKinds, *, dry_run: bool, with_tokens: bool
     ) -> responses.ClusterRestore:
         """Restore missing records from upload *id* and start a new epoch; safe to repeat."""
         if id not in self._uploads:
@@ -144,23 +128,28 @@ class ClusterBackups:
             was_reset = await self._read_state_reset_marker() != backup.started_over
             tokens_begun, people_begun = await self._read_unfinished_restore(backup)
             # A single node that lost state/ starts afresh without a reset marker.
-            replaced = was_reset or tokens_begun or await self._has_none(_API_TOKENS)
+            replaced = was_reset or tokens_begun or await self._has_none(kinds.prefixes("tokens"))
             with_people = with_tokens and (
-                was_reset or people_begun or await self._has_none(*_PEOPLE)
+                was_reset or people_begun or await self._has_none(kinds.prefixes("people"))
             )
             marker = None
             if with_tokens and (replaced or with_people):
                 begun = {"backup": backup.created, "tokens": replaced, "people": with_people}
                 marker = Put(_UNFINISHED_KEY, json.dumps(begun).encode())
-            restored: Counter[str] = Counter()
+            allowed: dict[Access, bool] = {
+                "tokens": with_tokens and replaced,
+                "people": with_people,
+            }
+            written: list[str] = []
+            notes: dict[str, responses.RecordNote] = {}
             for _ in range(MAX_ATTEMPTS):
                 live = {entry.key: entry for entry in (await self._store.list(PREFIX)).entries}
                 values = {key: entry.value for key, entry in live.items()}
-                records, conflicts = await trio.to_thread.run_sync(screen, backup.records, values)
-                puts, tokens_left_out, people_left_out = await trio.to_thread.run_sync(
-                    _plan_restore, records, live, with_tokens and replaced, with_people
+                plan = await trio.to_thread.run_sync(
+                    kinds.plan, backup.records, values, allowed, clock.wall()
                 )
-                if await self._write_records(puts, live, restored, marker, dry_run=dry_run):
+                notes |= plan.notes
+                if await self._write_records(plan.puts, live, written, marker, dry_run=dry_run):
                     break
             else:
                 raise StateUnavailableError(
@@ -174,11 +163,14 @@ class ClusterBackups:
         return {
             "created": documents.format_time(backup.created),
             "records": len(backup.records),
-            "restored": dict(restored),
-            "tokens_left_out": tokens_left_out if replaced else 0,
-            "conflicts": conflicts,
+            "restored": dict(Counter(prefix_of(key).split("/")[-2] for key in written)),
+            "tokens_left_out": plan.left_out["tokens"] if replaced else 0,
+            "conflicts": plan.skipped,
             "dry_run": dry_run,
-            "people_left_out": people_left_out,
+            "people_left_out": plan.left_out["people"],
+            "revived": [notes[key] for key in written if key in notes],
+            "lacking": kinds.lacking(backup, values),
+            "names_what_it_lacks": backup.omitted is not None,
         }
 
     async def _read_unfinished_restore(self, backup: Backup) -> tuple[bool, bool]:
@@ -189,19 +181,19 @@ class ClusterBackups:
             return False, False
         return bool(begun.get("tokens")), bool(begun.get("people"))
 
-    async def _has_none(self, *prefixes: str) -> bool:
+    async def _has_none(self, prefixes: Sequence[str]) -> bool:
         return not any([(await self._store.list(prefix)).entries for prefix in prefixes])
 
     async def _write_records(
         self,
         puts: list[Put],
         live: Mapping[str, Entry],
-        restored: Counter[str],
+        written: list[str],
         marker: Put | None,
         *,
         dry_run: bool,
     ) -> bool:
-        """Write the restored records in batches; return False on a concurrent change.
+        """Write *puts* in batches, and add their keys to *written*; False on a concurrent change.
 
         The *marker* exists from the first batch until the last.
         """
@@ -217,7 +209,7 @@ class ClusterBackups:
             ]
             if not dry_run and await self._store.commit(expected, changes) is None:
                 return False
-            restored.update(prefix_of(put.key).split("/")[-2] for put in batch)
+            written += (put.key for put in batch)
         return True
 
     async def _begin_epoch(self) -> None:
@@ -240,60 +232,12 @@ class ClusterBackups:
         return "" if entry is None else entry.value.decode()
 
 
-def _plan_restore(
-    records: Mapping[str, bytes], live: Mapping[str, Entry], with_tokens: bool, with_people: bool
-) -> tuple[list[Put], int, int]:
-    """Return the records to restore, and how many valid API tokens and people were skipped."""
-    puts, tokens_left_out, people_left_out = [], 0, 0
-    for key, value in records.items():
-        if not key.startswith(PREFIX):
-            raise backup_restore_error(f"the backup contains the invalid key {key[:64]!r}")
-        check_commit((), [Put(key, value)])
-        if key.startswith(_API_TOKENS):
-            token = _parse_json_object(value)
-            if key in live:
-                # The state may have been reset from a replica that missed the revocation.
-                if token.get("revoked") and not _parse_json_object(live[key].value).get("revoked"):
-                    puts.append(Put(key, value))
-            elif not token.get("revoked") and _token_expiry_time(token) > clock.wall():
-                if with_tokens:
-                    puts.append(Put(key, value))
-                else:
-                    tokens_left_out += 1
-        elif key in live:
-            continue
-        elif key.startswith(_PEOPLE):
-            if with_people:
-                puts.append(Put(key, _renewed_user(value) if key.startswith(_USERS) else value))
-            else:
-                people_left_out += 1
-        elif key.startswith(_VMS):
-            # "missing" lets `vm recover` assume that the VM is not running, which may be stale.
-            vm = _parse_json_object(value)
-            cleared = json.dumps(vm | {"missing": False}).encode()
-            puts.append(Put(key, cleared if vm.get("missing") else value))
-        elif key.startswith(_RESTORABLE_TRUST_PREFIXES) or not key.startswith(VOTERS_ONLY_PREFIX):
-            puts.append(Put(key, value))
-    return puts, tokens_left_out, people_left_out
-
-
-def _renewed_user(value: bytes) -> bytes:
-    """Return a saved user whom no earlier login fits, and who has no second factor yet."""
-    renewal = {"generation": secrets.token_hex(8), "has_totp": False}
-    return json.dumps(_parse_json_object(value) | renewal).encode()
-
-
 def _parse_json_object(value: bytes) -> dict[str, Any]:
     try:
         found = json.loads(value)
     except (ValueError, RecursionError):
         return {}
     return found if isinstance(found, dict) else {}
-
-
-def _token_expiry_time(token: Mapping[str, Any]) -> float:
-    expires = token.get("expires")
-    return expires if isinstance(expires, int | float) else math.inf
 
 
 def _split_into_batches(puts: Sequence[Put]) -> Iterator[list[Put]]:

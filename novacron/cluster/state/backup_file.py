@@ -10,6 +10,7 @@ import zlib
 from collections.abc import Mapping
 from typing import Final
 
+from novacron.cluster.collections.collection import Note
 from novacron.cluster.state.errors import BackupInvalidError
 from novacron.record import Record
 
@@ -28,6 +29,9 @@ class Backup(Record):
     started_over: str
     """The reset marker, which distinguishes this state from one that replaced it."""
     records: Mapping[str, bytes]
+    omitted: Mapping[str, Note] | None = None
+    """What the file lacks, by the key of a record or the prefix of a whole collection. None in the
+    files of release 290191266 and earlier, which ignore it in later files."""
 
 
 def encode(backup: Backup) -> bytes:
@@ -65,9 +69,11 @@ def decode(data: bytes) -> Backup:
             raise backup_restore_error("the content is incomplete, or exceeds 256 MiB")
         found = json.loads(content)
         records = {key: base64.b64decode(value) for key, value in found["records"].items()}
-        return Backup(
-            str(found["cluster"]), float(found["created"]), str(found["started_over"]), records
-        )
+        omitted = found.get("omitted")
+        if omitted is not None:
+            omitted = {key: Note(*map(str, note[:2])) for key, note in omitted.items()}
+        cluster, created = str(found["cluster"]), float(found["created"])
+        return Backup(cluster, created, str(found["started_over"]), records, omitted)
     except (zlib.error, ValueError, KeyError, TypeError, AttributeError, RecursionError) as exc:
         raise backup_restore_error(f"the content is unreadable ({type(exc).__name__})") from exc
 

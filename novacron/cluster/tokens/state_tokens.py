@@ -13,7 +13,14 @@ from typing import TYPE_CHECKING, Final, Self
 import trio
 from pydantic import Field
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    Collection,
+    Decision,
+    Note,
+    Restore,
+    Saved,
+    SharedRecord,
+)
 from novacron.cluster.state.errors import StateError, VoterRequiredError
 from novacron.cluster.tokens.lookups import (
     CHECKS,
@@ -82,7 +89,27 @@ class TokenRecord(SharedRecord):
         return min(self.revoked or math.inf, self.expires or math.inf)
 
 
-API_TOKENS: Final = Collection("api-tokens", TokenRecord, voters_only=True)
+def _restore_token(restore: Restore, key: str, token: TokenRecord) -> Decision:
+    if token.revoked or token.valid_until <= restore.now:
+        return Decision(None)
+    return Decision(token, Note(f"API token {token.name}, with the role {token.role.value}"))
+
+
+def _restore_revocation(saved: TokenRecord, live: TokenRecord) -> Decision:
+    """The state may have been reset from a replica that missed the revocation."""
+    if saved.revoked and not live.revoked:
+        return Decision(
+            saved, Note(f"the revocation of API token {saved.name}, which is valid now")
+        )
+    return Decision(None)
+
+
+API_TOKENS: Final = Collection(
+    "api-tokens",
+    TokenRecord,
+    Saved(_restore_token, if_present=_restore_revocation, access="tokens"),
+    voters_only=True,
+)
 
 
 class ClusterStateTokens:

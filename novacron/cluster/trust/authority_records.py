@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import BOOKKEEPING, TRANSIENT, Collection, SharedRecord
 from novacron.cluster.errors import AuthorityUnreachableError, TrustMessageError
 from novacron.cluster.members import CERTIFICATES, CertificateRecord
 from novacron.cluster.state.errors import StateError
@@ -85,9 +85,11 @@ class RotationReportRecord(SharedRecord):
     at: float
 
 
-JOIN_TOKENS: Final = Collection("join-tokens", JoinTokenRecord, voters_only=True)
-REVOCATIONS: Final = Collection("revocations", RevocationRecord, voters_only=True)
-ROTATION_REPORTS: Final = Collection("rotation-reports", RotationReportRecord, voters_only=True)
+JOIN_TOKENS: Final = Collection("join-tokens", JoinTokenRecord, TRANSIENT, voters_only=True)
+REVOCATIONS: Final = Collection("revocations", RevocationRecord, BOOKKEEPING, voters_only=True)
+ROTATION_REPORTS: Final = Collection(
+    "rotation-reports", RotationReportRecord, TRANSIENT, voters_only=True
+)
 _ALL: Final[tuple[Collection[Any], ...]] = (
     JOIN_TOKENS,
     CERTIFICATES,

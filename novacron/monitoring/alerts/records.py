@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Final, Literal
 
-from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    SECRET_SUFFIX,
+    Collection,
+    Note,
+    Omitted,
+    SharedRecord,
+)
 
 
 class ReceiverRecord(SharedRecord):
@@ -17,7 +24,21 @@ class ReceiverRecord(SharedRecord):
     """The whole ``ReceiverDefinition`` in JSON."""
 
 
-RECEIVERS: Final = Collection(f"alert-receivers{SECRET_SUFFIX}", ReceiverRecord)
+def _describe_omitted(name: str, receiver: ReceiverRecord) -> Note:
+    # Even the host in a webhook's URL can be its secret.
+    options = ["--url-file", "FILE"]
+    if receiver.kind == "mail":
+        options = ["--server", receiver.server]
+        options += (word for address in receiver.to for word in ("--to", address))
+    command = shlex.join(["novacron", "alerts", "receiver", "add", name, receiver.kind, *options])
+    return Note(f"alert receiver {name}, with any login and TLS options that it had", command)
+
+
+RECEIVERS: Final = Collection(
+    f"alert-receivers{SECRET_SUFFIX}",
+    ReceiverRecord,
+    Omitted(Note("alert receivers", "novacron alerts receiver add NAME KIND"), _describe_omitted),
+)
 """By name, in lower case."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Literal
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import BOOKKEEPING, Collection, SharedRecord
 from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.vm_catalog.records import VMS
@@ -33,7 +33,7 @@ class Hold(SharedRecord):
     files: tuple[str, ...]
 
 
-HOLDS = Collection("backup-holds", Hold)
+HOLDS = Collection("backup-holds", Hold, BOOKKEEPING)
 
 
 class BackupHolds:

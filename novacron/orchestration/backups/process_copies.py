@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import BOOKKEEPING, Collection, SharedRecord
 from novacron.orchestration.host.context import NodeContext
 from novacron.vm.backups.processes import Process
 
@@ -27,7 +27,7 @@ class ResticProcess(SharedRecord):
     process: Process
 
 
-RESTIC_PROCESSES = Collection("restic-processes", ResticProcess)
+RESTIC_PROCESSES = Collection("restic-processes", ResticProcess, BOOKKEEPING)
 
 
 class ClusterCopies:

@@ -3,14 +3,26 @@
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Callable, Iterable, Mapping
 from typing import Annotated, Final, Literal
 
 from pydantic import Field, model_validator
 
-from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    BOOKKEEPING,
+    SECRET_SUFFIX,
+    Collection,
+    Decision,
+    Note,
+    Omitted,
+    Restore,
+    Saved,
+    SharedRecord,
+)
 from novacron.cluster.state.store import Put
 from novacron.files.stored import OMITTED_IF_EMPTY
+from novacron.orchestration.frame.records.projects import PROJECTS, Project, or_default
 from novacron.parsing.project_names import SEPARATOR, is_test_project, project_of
 from novacron.units import VmId
 from novacron.vm.backups.location import Location
@@ -184,9 +196,52 @@ class Verifications(SharedRecord):
     findings: tuple[Finding, ...] = ()
 
 
-TARGETS = _Targets(f"backup-targets{SECRET_SUFFIX}", Target)
-SCHEDULES = _Schedules("backup-schedules", Schedule)
-MEMBER_SCHEDULES = Collection("member-backup-schedules", Schedule)
+def _describe_omitted_target(key: str, target: Target) -> Note:
+    location = target.location
+    words = ["novacron", "backup", "target", "add", target.name, location.url]
+    words += ["--password-file", "FILE"]
+    if location.is_s3:
+        words += ["--s3-access-key-id", "ID", "--s3-secret-key-file", "FILE"]
+        words += ["--s3-region", location.s3_region] if location.s3_region else []
+        words += ["--s3-ca-file", "FILE"] if location.s3_ca else []
+    elif not location.is_directory:
+        words += ["--ssh-key-file", "FILE", "--ssh-known-hosts-file", "FILE"]
+    return Note(f"backup target {target.name}", shlex.join(words))
+
+
+def _restore_schedule(restore: Restore, key: str, schedule: Schedule) -> Decision:
+    """It may have been deleted, or given a longer retention, so that its backups stay."""
+    keeps = schedule.model_dump(include={name for name in _INERT if name.startswith("keep_")})
+    rules = [f"--{name.replace('_', '-')} {count}" for name, count in keeps.items() if count]
+    retention = f"deletes backups by {' '.join(rules)}" if rules else "keeps every backup"
+    return Decision(
+        schedule.model_copy(update={"paused": True}),
+        Note(
+            f"backup schedule {schedule.name}, paused; once resumed, it backs up to {schedule.target} and {retention}",
+            f"novacron backup schedule resume {schedule.name}",
+        ),
+    )
+
+
+def _restore_member_schedule(restore: Restore, key: str, schedule: Schedule) -> Decision:
+    name = project_of(schedule.name)
+    restored = restore.decision(PROJECTS, name)
+    project = restored.record if restored else or_default(name, restore.live(PROJECTS).get(name))
+    if isinstance(project, Project) and project.created_at == schedule.project_created_at:
+        return _restore_schedule(restore, key, schedule)
+    return Decision(None, skipped=(f"backup schedule {schedule.name}: it ended with its project",))
+
+
+TARGETS = _Targets(
+    f"backup-targets{SECRET_SUFFIX}",
+    Target,
+    Omitted(
+        Note("backup targets", "novacron backup target add NAME LOCATION --password-file FILE"),
+        _describe_omitted_target,
+    ),
+)
+SCHEDULES = _Schedules("backup-schedules", Schedule, Saved(_restore_schedule))
+MEMBER_SCHEDULES = Collection("member-backup-schedules", Schedule, Saved(_restore_member_schedule))
 """Apart, because release b6d326f0 would run them as an administrator's, and delete backups."""
-STATUS = Collection("backup-status", BackupStatus)
-VERIFICATIONS = Collection("backup-verifications", Verifications)
+STATUS = Collection("backup-status", BackupStatus, BOOKKEEPING)
+VERIFICATIONS = Collection("backup-verifications", Verifications, BOOKKEEPING)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import BOOKKEEPING, Collection, SharedRecord
 from novacron.orchestration.host.hooks import FenceVerdict
 from novacron.vm.storage.pool import Pool
 from novacron.vm.versions import FENCE_SPEC_VERSION
@@ -51,7 +51,7 @@ class HostReport(SharedRecord):
     watchdog_seconds: float = 0.0
 
 
-HOST_REPORTS: Final = Collection("host-fences", HostReport)
+HOST_REPORTS: Final = Collection("host-fences", HostReport, BOOKKEEPING)
 """By node id. A node without a shared directory has none."""
 
 

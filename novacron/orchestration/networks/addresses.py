@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final
 
-from novacron.orchestration.networks.records import GuestNetwork
+from novacron.orchestration.networks.guest_network import GuestNetwork
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.networks.trunks import Trunk, format_trunk, ids_of, parse_trunk, ranges_of, without
 from novacron.vm.spec import Nic, StaticAddressing

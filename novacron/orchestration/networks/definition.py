@@ -16,7 +16,7 @@ from novacron.orchestration.networks.addresses import (
     subnet_of,
     why_not_a_host,
 )
-from novacron.orchestration.networks.records import GuestNetwork
+from novacron.orchestration.networks.guest_network import GuestNetwork
 from novacron.pacing import clock
 from novacron.parsing.project_names import name_for, project_of, short_name
 from novacron.vm.errors import VmConflictError, VmInvalidError

@@ -2,41 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, Literal
+from collections.abc import Callable
+from typing import Final
 
 from pydantic import Field
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
-from novacron.files.stored import OMITTED_IF_EMPTY
+from novacron.cluster.collections.collection import (
+    BOOKKEEPING,
+    Collection,
+    Decision,
+    Note,
+    Restore,
+    Saved,
+    SharedRecord,
+    T,
+)
+from novacron.orchestration.networks.definition import check_new, is_default_beside
+from novacron.orchestration.networks.guest_network import GuestNetwork as GuestNetwork
 from novacron.units import VmId
+from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Publish
-
-
-class GuestNetwork(SharedRecord):
-    """A network. The key is its name, in lower case."""
-
-    name: str
-    id: int
-    """Unique; names the network's interfaces, and is its VXLAN network identifier."""
-    kind: Literal["lan", "private"]
-    created_at: float
-    bridge: str | None = None
-    vlan: int | None = None
-    trunk: Annotated[str | None, OMITTED_IF_EMPTY] = None
-    """The VLANs that the NICs of an untagged lan may carry tagged, such as ``10,20-29``."""
-    subnets: tuple[str, ...] = ()
-    """At most one per IP version, IPv4 first; so are the gateways and outside addresses."""
-    gateways: tuple[str, ...] = ()
-    dns: tuple[str, ...] = ()
-    mtu: int
-    nat: bool = False
-    outside_addresses: tuple[str, ...] = ()
-    encrypted: bool = False
-    encryption_why: str = ""
-    """Why a private network is not encrypted."""
-    default: bool = False
-    managed_by: Annotated[str | None, OMITTED_IF_EMPTY] = None
-    """The name of the apply file that created it."""
 
 
 class NicRecord(SharedRecord):
@@ -96,10 +81,44 @@ class GatewayRecord(SharedRecord):
     since: float  # seconds since the epoch
 
 
-NETWORKS: Final = Collection("networks", GuestNetwork)
-NICS: Final = Collection("nics", NicRecord)
-CLAIMS: Final = Collection("nic-claims", Claim)
-GUARDS: Final = Collection("network-guards", Guard)
+def _restore_network(restore: Restore, name: str, network: GuestNetwork) -> Decision:
+    """A network does not return beside a newer one that has replaced it."""
+    others = list(restore.live(NETWORKS).values())
+    if why := _conflict(network, others):
+        return Decision(None, skipped=(f"network {name}: {why}",))
+    if network.default and any(is_default_beside(name, other) for other in others):
+        network = network.model_copy(update={"default": False})
+    return Decision(network, Note(f"network {name}"))
+
+
+def _conflict(network: GuestNetwork, others: list[GuestNetwork]) -> str:
+    try:
+        check_new(network, others, "")
+    except VmConflictError as exc:
+        return exc.why or exc.what
+    except ValueError as exc:
+        return f"its record is invalid: {exc}"
+    return next((f"network {one.name} has its id" for one in others if one.id == network.id), "")
+
+
+def _with_network(network_of: Callable[[str, T], str]) -> Saved[T]:
+    """Return the rule of records that do not return if their network is skipped."""
+
+    def if_missing(restore: Restore, key: str, record: T) -> Decision:
+        network = restore.decision(NETWORKS, network_of(key, record))
+        return Decision(None if network is not None and network.record is None else record)
+
+    return Saved(if_missing)
+
+
+NETWORKS: Final = Collection("networks", GuestNetwork, Saved(_restore_network))
+NICS: Final = Collection("nics", NicRecord, _with_network(lambda mac, nic: nic.network or ""))
+CLAIMS: Final = Collection(
+    "nic-claims", Claim, _with_network(lambda key, _: key.rpartition("/")[0])
+)
+GUARDS: Final = Collection(
+    "network-guards", Guard, _with_network(lambda key, _: key.partition("/")[2])
+)
 """The key ``networks`` guards the set of networks, and ``nics/NAME`` the NICs in one."""
-NODES: Final = Collection("network-nodes", NodeRecord)
-GATEWAYS: Final = Collection("gateways", GatewayRecord)
+NODES: Final = Collection("network-nodes", NodeRecord, BOOKKEEPING)
+GATEWAYS: Final = Collection("gateways", GatewayRecord, _with_network(lambda key, _: key))

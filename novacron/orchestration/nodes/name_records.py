@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import BOOKKEEPING, Collection, SharedRecord
 from novacron.units import VmId
 
 
@@ -19,5 +19,5 @@ class VmName(SharedRecord):
     """By VM id. Several entries are duplicates from an earlier release or a loss of quorum."""
 
 
-VM_NAMES: Final = Collection("vm-names", VmName)
+VM_NAMES: Final = Collection("vm-names", VmName, BOOKKEEPING)
 """By the name in lower case."""

@@ -23,6 +23,7 @@ from novacron.orchestration.frame.records.projects import (
     all_projects,
     or_default,
     project_id,
+    without_shares,
 )
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.records import NETWORKS
@@ -31,7 +32,7 @@ from novacron.orchestration.nodes.vm_history.census import away_vms
 from novacron.orchestration.projects.contents import ProjectContents
 from novacron.orchestration.projects.core import NOTHING, Use, not_found_error
 from novacron.orchestration.projects.ledger import BRIEF_SECONDS
-from novacron.orchestration.projects.namesakes import disowned, without_shares
+from novacron.orchestration.projects.namesakes import disowned
 from novacron.orchestration.projects.requests import (
     NO_LIMIT,
     CreateProject,

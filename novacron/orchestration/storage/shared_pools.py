@@ -16,7 +16,14 @@ from typing import TYPE_CHECKING, Final
 import trio
 from pydantic import Field
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    Collection,
+    Decision,
+    Note,
+    Restore,
+    Saved,
+    SharedRecord,
+)
 from novacron.database.host_records import Put, Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.frame.controller import Controller
@@ -69,7 +76,12 @@ class CheckResponse(PeerMessage):
     problem: str = ""
 
 
-SHARED_POOLS: Final = Collection("shared-pools", SharedPool)
+def _restore(restore: Restore, name: str, pool: SharedPool) -> Decision:
+    what = f"shared pool {name} at {pool.path}" if pool.id else f"the removal of pool {name}"
+    return Decision(pool, Note(what))
+
+
+SHARED_POOLS: Final = Collection("shared-pools", SharedPool, Saved(_restore))
 POOL_CHECK_SHARED: Final = PeerCall("pool.check_shared", CheckRequest, CheckResponse)
 
 

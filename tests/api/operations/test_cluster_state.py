@@ -49,16 +49,16 @@ async def test_only_an_administrator_backs_up_and_restores(node: Node) -> None:
             assert (await client.post(f"/api/v1/cluster/{path}", json={})).status_code == 403
     store = await node.real[StateComponent].store()
     async with calling(node, Role.ADMIN) as client:
-        await store.put("c/vms/db", b"{}")
+        await store.put("c/vm-names/db", b'{"vms": {}}')
         answer = await client.post("/api/v1/cluster/backup", json={})
         data = ClusterBackupPart.model_validate_json(answer.content).data
-        await store.delete("c/vms/db")
+        await store.delete("c/vm-names/db")
         answer = await client.post("/api/v1/cluster/restore/parts", json={"data": "ä"})
         assert (answer.status_code, answer.json()["code"]) == (422, "state.backup_invalid")
         answer = await client.post("/api/v1/cluster/restore/parts", json={"data": data})
         upload = ClusterBackupUpload.model_validate_json(answer.content)
         answer = await client.post("/api/v1/cluster/restore", json={"id": upload.id})
-        assert ClusterRestore.model_validate_json(answer.content).restored == {"vms": 1}
+        assert ClusterRestore.model_validate_json(answer.content).restored == {"vm-names": 1}
     audited = {(r["action"], r["outcome"]) for r in records(node)}
     assert {("cluster.backup", "success"), ("cluster.restore", "success")} <= audited
 

@@ -13,7 +13,8 @@ from novacron.orchestration.frame.records.projects import (
     Project,
 )
 from novacron.orchestration.nodes.vm_catalog.records import VMS
-from novacron.orchestration.projects.namesakes import history_start, without_ended_rights
+from novacron.orchestration.projects.namesakes import history_start
+from tests.api.operations.test_record_kinds import plan_of
 from tests.api.projects.teams import add_project, call, token, upload
 from tests.api.vm_layer import create_vm
 from tests.api.websocket.test_streams import opened
@@ -132,7 +133,8 @@ def test_a_restored_project_gets_no_share_of_a_newer_namesake():
         PROJECTS.put("lab", Project(created_at=8)),
         DELETIONS.put("blog", Deletion(at=4)),
     ]
-    records, [skipped] = without_ended_rights(dict(saved), dict(live), now=9)
+    plan = plan_of(saved, live)
+    records, [skipped] = dict(plan.puts), plan.skipped
     assert "lab_golden" in skipped
     restored = PROJECTS.decode(records[f"{PROJECTS.prefix}blog"])
     assert restored == Project(created_at=5, images=("base", "shop_os"))

@@ -39,3 +39,28 @@ def test_a_backup_comes_and_goes_in_parts(
         {"id": "2e", "offset": 3, "data": "ZGU="},
         {"id": "2e", "with_tokens": False},
     ]
+
+
+def test_both_commands_name_what_the_file_lacks_and_a_restore_what_returns(
+    run: Run, node: DataDirectory, rest: Answers, tmp_path: Path
+) -> None:
+    path = tmp_path / "cluster.backup"
+    lacking = [{"kind": "backup-targets", "text": "backup target vault", "command": "novacron x"}]
+    part = {"id": "1f", "size_bytes": 1, "records": 2, "data": "YQ==", "lacking": lacking}
+    rest.by_path["/api/v1/cluster/backup"] = (200, part)
+    named = "\n  backup target vault\n    novacron x\n"
+    assert named in run("cluster", "backup", str(path), *at(node))[1]
+
+    revived = [{"kind": "vms", "text": f"VM {number}", "command": ""} for number in range(52)]
+    revived += [{"kind": "backup-schedules", "text": "nightly", "command": "resume"}] * 51
+    plan = {"created": "then", "records": 2, "restored": {}, "tokens_left_out": 0, "dry_run": True}
+    plan |= {"revived": revived, "lacking": lacking}
+    rest.by_path["/api/v1/cluster/restore/parts"] = (200, {"id": "2e", "part_bytes": 3})
+    for is_named in (True, False):
+        rest.by_path["/api/v1/cluster/restore"] = (200, plan | {"names_what_it_lacks": is_named})
+        said = run("cluster", "restore", str(path), *at(node))[2]
+        assert "These would return:\n  VM 0\n" in said
+        assert "and 2 more of the vms" in said
+        assert said.count("nightly\n    resume") == 51
+        assert named in said
+        assert ("from an earlier release" in said) != is_named

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import BOOKKEEPING, Collection, SharedRecord
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
@@ -19,8 +19,8 @@ class Counter(SharedRecord):
     count: int
 
 
-COUNTERS = Collection("counters", Counter)
-GRANTS = Collection("grants", Counter, voters_only=True)
+COUNTERS = Collection("counters", Counter, BOOKKEEPING)
+GRANTS = Collection("grants", Counter, BOOKKEEPING, voters_only=True)
 
 
 def increment(old):

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import base64
-import json
 import os
 from pathlib import Path
 
 import pytest
 
+from novacron.api.operations.record_kinds import record_kinds
 from novacron.cluster.state import backup, backup_file
 from novacron.cluster.state.backup_file import Backup
 from novacron.cluster.state.errors import (
@@ -18,34 +18,48 @@ from novacron.cluster.state.errors import (
 )
 from novacron.cluster.state.service import ClusterStateService
 from novacron.cluster.state.store import STARTED_OVER_KEY
-from novacron.orchestration.networks.restored_networks import without_conflicts
+from novacron.cluster.tokens.state_tokens import TokenRecord
+from novacron.orchestration.nodes.vm_catalog.records import VmRecord
+from novacron.security import Role
 from tests.cluster.state.nodes import state_nodes
 from tests.waiting import until
 
+
+def token(revoked: float | None = None) -> bytes:
+    fields = {"name": "ci", "resources": (), "created": 1, "created_by": "", "expires": None}
+    record = TokenRecord(role=Role.VIEWER, hash="0" * 64, revoked=revoked, **fields)
+    return record.model_dump_json().encode()
+
+
+def vm(node: str, missing: bool = False) -> bytes:
+    record = VmRecord(name="db", node=node, node_name=node, spec={}, missing=missing)
+    return record.model_dump_json().encode()
+
+
 SAVED = {
-    "c/vms/gone": b'{"node": "a", "missing": true}',
-    "c/vms/moved": b'{"node": "a"}',
-    "c/images/large": os.urandom(3000),
+    "c/vms/gone": vm("a", missing=True),
+    "c/vms/moved": vm("a"),
+    "c/image-uses/large": os.urandom(3000),
     "c/trust/revocations/1f": b"{}",
     "c/trust/join-tokens/used": b"{}",
-    "c/trust/api-tokens/purged": b'{"revoked": null}',
-    "c/trust/api-tokens/revoked": b'{"revoked": null}',
-    "c/trust/api-tokens/missed": b'{"revoked": 1}',
+    "c/trust/api-tokens/purged": token(),
+    "c/trust/api-tokens/revoked": token(),
+    "c/trust/api-tokens/missed": token(revoked=1),
     "vm/owner/gone": b"a",
     "beat/a": b"1",
 }
 SINCE = {
-    "c/vms/moved": b'{"node": "b"}',
-    "c/trust/api-tokens/revoked": b'{"revoked": 2}',
-    "c/trust/api-tokens/missed": b'{"revoked": null}',
+    "c/vms/moved": vm("b"),
+    "c/trust/api-tokens/revoked": token(revoked=2),
+    "c/trust/api-tokens/missed": token(),
 }
 
 
 async def download(service: ClusterStateService) -> bytes:
-    part = await service.backups.download("", 0)
+    part = await service.backups.download("", 0, record_kinds())
     data = base64.b64decode(part["data"])
     while len(data) < part["size_bytes"]:
-        part = await service.backups.download(part["id"], len(data))
+        part = await service.backups.download(part["id"], len(data), record_kinds())
         data += base64.b64decode(part["data"])
     return data
 
@@ -56,7 +70,7 @@ async def restore(
     id = service.backups.upload("", 0, data[:100])
     service.backups.upload(id, 100, data[100:])
     return await service.backups.restore(
-        id, without_conflicts, dry_run=dry_run, with_tokens=with_tokens
+        id, record_kinds(), dry_run=dry_run, with_tokens=with_tokens
     )
 
 
@@ -84,14 +98,18 @@ async def test_a_restore_adds_missing_records_in_a_new_epoch(
         with pytest.raises(VoterRequiredError):
             await restore(other, data)
         plan = await restore(voter, data, dry_run=True)
-        assert plan["restored"] == {"vms": 1, "images": 1, "revocations": 1, "api-tokens": 1}
+        assert plan["restored"] == {"vms": 1, "image-uses": 1, "revocations": 1, "api-tokens": 1}
+        assert [one["text"] for one in plan["revived"]] == [
+            "the revocation of API token ci, which is valid now",
+            "the record of VM db on a",
+        ]
         assert await content(voter) == SINCE
 
         reloads: list[None] = []
         other.collections.subscribe_reload(lambda: reloads.append(None))
         await restore(voter, data, with_tokens=True)
-        kept = ("c/images/large", "c/trust/revocations/1f", "c/trust/api-tokens/missed")
-        gone = {"c/vms/gone": json.dumps({"node": "a", "missing": False}).encode()}
+        kept = ("c/image-uses/large", "c/trust/revocations/1f", "c/trust/api-tokens/missed")
+        gone = {"c/vms/gone": vm("a")}
         assert await content(other) == SINCE | gone | {key: SAVED[key] for key in kept}
         assert (await other.store.put("c/images/later", b"")).epoch > before.epoch
         await until(lambda: reloads and "c/images/later" in voter.collections.records())
@@ -117,7 +135,7 @@ async def test_only_an_interrupted_restore_returns_the_remaining_tokens_and_peop
     async with state_nodes(tmp_path, 1, voters=1) as [node]:
         service, store = node.service, node.service.store
         for key in tokens + groups:
-            await store.put(key, b"{}")
+            await store.put(key, token() if key in tokens else b'{"name": "ops"}')
         data, other = await download(service), await download(service)
         commit = store.commit
 

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from novacron.cluster.collections.collection import Collection
+from novacron.cluster.collections.collection import BOOKKEEPING, Collection
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.state import feed, remote
 from novacron.cluster.state.client import StateClient
@@ -16,7 +16,7 @@ from tests.cluster.collections.test_service import COUNTERS, Counter, state_in
 from tests.cluster.state.stores import _Line
 from tests.waiting import until
 
-BATCHED = Collection("vms", Counter)
+BATCHED = Collection("vms", Counter, BOOKKEEPING)
 
 
 @pytest.fixture(autouse=True)

@@ -16,8 +16,8 @@ from novacron.orchestration.sites.copies.messages import Room
 from novacron.orchestration.sites.copies.records import COPIES
 from novacron.orchestration.sites.protection import administration
 from novacron.orchestration.sites.protection.records import PROTECTIONS
-from novacron.orchestration.sites.recovery.restored_records import without_outdated
 from tests.api.nodes import Node
+from tests.api.operations.test_record_kinds import plan_of
 from tests.orchestration.sites.recovery.test_two_sites import (
     TINY,
     done,
@@ -41,7 +41,7 @@ def test_a_restore_leaves_out_what_would_stop_a_vm_or_revive_a_token():
         PAIRINGS.put("new", invited),
         PAIRINGS.put("again", invited.model_copy(update={"paired_at": 1.0})),
     ]
-    assert without_outdated(dict(saved)) == dict(
+    assert dict(plan_of(saved).puts) == dict(
         [
             PRIMARIES.put("here", here),
             PAIRINGS.put("paired", paired),

@@ -17,7 +17,12 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    SECRET_SUFFIX,
+    TRANSIENT,
+    Collection,
+    SharedRecord,
+)
 from novacron.cluster.state.errors import (
     SecretUnavailableError,
     StateInvalidError,
@@ -61,7 +66,7 @@ class Sealing(SharedRecord):
     """Exists once every node has had a release that opens sealed secrets. It is never deleted."""
 
 
-SEALING: Final = Collection(f"sealing{SECRET_SUFFIX}", Sealing)
+SEALING: Final = Collection(f"sealing{SECRET_SUFFIX}", Sealing, TRANSIENT)
 _ENABLED: Final = "enabled"
 
 

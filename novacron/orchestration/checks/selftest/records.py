@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import TRANSIENT, Collection, SharedRecord
 from novacron.parsing.project_names import TEST_PROJECT_MARK
 
 
@@ -29,5 +29,5 @@ class RunRecord(SharedRecord):
 
 
 # Only voters may write it, because it makes a voter delete a project.
-RUNS: Final = Collection("cluster-tests", RunRecord, voters_only=True)
+RUNS: Final = Collection("cluster-tests", RunRecord, TRANSIENT, voters_only=True)
 """By the name of the test's project."""

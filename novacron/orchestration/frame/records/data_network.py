@@ -6,7 +6,14 @@ from typing import Final
 
 from pydantic import IPvAnyNetwork
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    Collection,
+    Decision,
+    Note,
+    Restore,
+    Saved,
+    SharedRecord,
+)
 from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.tasks import conditions
 
@@ -15,7 +22,11 @@ class DataNetwork(SharedRecord):
     subnet: IPvAnyNetwork
 
 
-DATA_NETWORK: Final = Collection("data-network", DataNetwork)
+def _restore(restore: Restore, key: str, record: DataNetwork) -> Decision:
+    return Decision(record, Note(f"the data network {record.subnet}"))
+
+
+DATA_NETWORK: Final = Collection("data-network", DataNetwork, Saved(_restore))
 KEY: Final = "cluster"
 
 

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    BOOKKEEPING,
+    Collection,
+    Decision,
+    Note,
+    Restore,
+    Saved,
+    SharedRecord,
+)
 from novacron.security.pki.revocations import MAX_CRL_ENTRIES
 
 DEFAULT_MIN_HISTORY_SECONDS: Final = 86_400
@@ -74,7 +82,18 @@ class Pairing(SharedRecord):
     revoked_at: float = 0.0
 
 
-PAIRINGS: Final = Collection("sites", Pairing)
+def _restore(restore: Restore, name: str, pairing: Pairing) -> Decision:
+    if pairing.state == "paired":
+        return Decision(pairing, Note(f"the pairing with site {name}, and its grants"))
+    if pairing.state == "revoked":
+        return Decision(pairing)
+    # Copies may name a site that was paired before, so its record stays.
+    revoked = pairing.model_copy(update={"state": "revoked"}) if pairing.paired_at else None
+    why = f"the invitation of site {name}: its token may have been used or withdrawn since"
+    return Decision(revoked, skipped=(why,))
+
+
+PAIRINGS: Final = Collection("sites", Pairing, Saved(_restore))
 
 
 class PastAuthorities(SharedRecord):
@@ -83,5 +102,5 @@ class PastAuthorities(SharedRecord):
     bundle: str
 
 
-PAST_AUTHORITIES: Final = Collection("site-authorities", PastAuthorities)
+PAST_AUTHORITIES: Final = Collection("site-authorities", PastAuthorities, BOOKKEEPING)
 """By the list's number."""

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from novacron.cluster.collections.collection import SharedRecord, VmCollection
+from novacron.cluster.collections.collection import (
+    Decision,
+    Restore,
+    Saved,
+    SharedRecord,
+    VmCollection,
+)
 from novacron.units import VmId
 
 
@@ -73,4 +79,12 @@ class Primary(SharedRecord):
         return now < self.seed_until
 
 
-PRIMARIES: Final = VmCollection("site-primaries", Primary)
+def _restore(restore: Restore, key: str, record: Primary) -> Decision:
+    """A VM that has come back since must not go to the trash. The other site says which it runs."""
+    if record.is_here and record.handover is None:
+        return Decision(record.model_copy(update={"start_after": None}))
+    why = f"the record that VM {record.name} runs at another site: it may have come back since"
+    return Decision(None, skipped=(why,))
+
+
+PRIMARIES: Final = VmCollection("site-primaries", Primary, Saved(_restore))

@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Annotated, Final, Literal, get_args
 
 from pydantic import Field
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    BOOKKEEPING,
+    Collection,
+    Decision,
+    Note,
+    Restore,
+    Saved,
+    SharedRecord,
+)
 from novacron.files.stored import OMITTED_IF_EMPTY
-from novacron.parsing.project_names import DEFAULT_PROJECT
+from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 
 HostAccess = Literal[
     "bridges",
@@ -83,12 +91,41 @@ TRASH_KEY: Final = "trash:"
 """Before a node's id: the sum over its deleted VMs, of which the other nodes have no records."""
 
 
+def without_shares(project: Project, owners: Container[str]) -> Project:
+    """Return *project* without what the projects *owners* share with it."""
+    networks = tuple(name for name in project.networks if project_of(name) not in owners)
+    images = tuple(name for name in project.images if project_of(name) not in owners)
+    return project.model_copy(update={"networks": networks, "images": images})
+
+
+def _restore(restore: Restore, name: str, saved: Project) -> Decision:
+    """A deleted project returns as a new one, since tokens and grants are tied to its creation time."""
+    former = restore.saved(PROJECTS)
+    replaced = {
+        other
+        for other, project in restore.live(PROJECTS).items()
+        if project.created_at != (former[other].created_at if other in former else 0.0)
+    }
+    project = without_shares(saved, replaced)
+    skipped = [
+        f"sharing {shared} with {name}: project {project_of(shared)} is newer than the backup"
+        for shared in (*saved.networks, *saved.images)
+        if project_of(shared) in replaced
+    ]
+    deletion = restore.live(DELETIONS).get(name)
+    if deletion is not None and deletion.at >= saved.created_at:
+        project = project.model_copy(update={"created_at": restore.now})
+        skipped.append(f"the tokens and grants of project {name}: they ended when it was deleted")
+    what = f"the limits of project {name}" if name == DEFAULT_PROJECT else f"project {name}"
+    return Decision(project, Note(what), tuple(skipped))
+
+
 # Only voters may write it, because it says what members may do.
-PROJECTS: Final = Collection("projects", Project, voters_only=True)
+PROJECTS: Final = Collection("projects", Project, Saved(_restore), voters_only=True)
 """By name."""
-DELETIONS: Final = Collection("project-deletions", Deletion, voters_only=True)
+DELETIONS: Final = Collection("project-deletions", Deletion, BOOKKEEPING, voters_only=True)
 """By name."""
-RESERVATIONS: Final = Collection("project-reservations", Reservations)
+RESERVATIONS: Final = Collection("project-reservations", Reservations, BOOKKEEPING)
 """By project."""
 
 _UNRESTRICTED: Final = Project(created_at=0.0, allows=get_args(HostAccess))

@@ -4,9 +4,20 @@ from __future__ import annotations
 
 import hashlib
 import json
+import shlex
 from typing import TYPE_CHECKING, Final, Literal
 
-from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    SECRET_SUFFIX,
+    Collection,
+    Decision,
+    Note,
+    Omitted,
+    Restore,
+    Saved,
+    SharedRecord,
+)
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.units import VmId
 from novacron.vm.sources.model import Kind, SourceVm, Startup
 
@@ -74,8 +85,37 @@ class Import(SharedRecord):
         }
 
 
-SOURCES: Final = Collection(f"sources{SECRET_SUFFIX}", Source)
-IMPORTS: Final = Collection("source-imports", Import)
+def _describe_omitted_source(key: str, source: Source) -> Note:
+    host = f"[{source.host}]" if ":" in source.host else source.host
+    login = f"{source.user}@{host}:{source.port}"
+    command = shlex.join(["novacron", "source", "add", source.name, f"--{source.kind}", login])
+    return Note(f"source {source.name}", command)
+
+
+def _restore_import(restore: Restore, key: str, record: Import) -> Decision:
+    """Without its VM an import would start the original again, and a trial deletes its VM."""
+    what = f"import of {record.source_name} from source {record.source}"
+    if record.state == "done":
+        return Decision(record)
+    if record.state == "trial":
+        note = Note(
+            f"the trial {what}, whose VM no longer expires", f"novacron vm delete {record.vm_name}"
+        )
+        return Decision(record.model_copy(update={"expires_at": None}), note)
+    if record.vm_id in restore.live(VMS):
+        return Decision(record, Note(f"the unfinished {what}"))
+    why = f"the unfinished {what}: the cluster has no VM {record.vm_name}, so check the original at the source"
+    return Decision(None, skipped=(why,))
+
+
+SOURCES: Final = Collection(
+    f"sources{SECRET_SUFFIX}",
+    Source,
+    Omitted(
+        Note("sources", "novacron source add NAME --libvirt USER@HOST"), _describe_omitted_source
+    ),
+)
+IMPORTS: Final = Collection("source-imports", Import, Saved(_restore_import))
 
 
 def origin_of(source: Source, vm: SourceVm) -> str:

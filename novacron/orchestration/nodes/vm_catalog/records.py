@@ -6,7 +6,16 @@ from typing import Any, Final
 
 from pydantic import Field, ValidationError
 
-from novacron.cluster.collections.collection import Collection, SharedRecord, VmCollection
+from novacron.cluster.collections.collection import (
+    BOOKKEEPING,
+    Collection,
+    Decision,
+    Note,
+    Restore,
+    Saved,
+    SharedRecord,
+    VmCollection,
+)
 from novacron.cluster.state.store import MAX_VALUE_BYTES
 from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
@@ -110,8 +119,14 @@ class Takeover(SharedRecord):
     """The node that recovered the VM."""
 
 
-VMS: Final = VmCollection("vms", VmRecord)
-TAKEOVERS: Final = Collection("vm-takeovers", Takeover)
+def _restore(restore: Restore, key: str, record: VmRecord) -> Decision:
+    # "missing" lets `vm recover` assume that the VM is not running, which may be stale.
+    cleared = record.model_copy(update={"missing": False})
+    return Decision(cleared, Note(f"the record of VM {record.name} on {record.node_name}"))
+
+
+VMS: Final = VmCollection("vms", VmRecord, Saved(_restore))
+TAKEOVERS: Final = Collection("vm-takeovers", Takeover, BOOKKEEPING)
 
 
 def takeover_key(node: str, vm_id: VmId) -> str:

@@ -9,7 +9,14 @@ from typing import Final, Literal
 
 from pydantic import Field
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    Collection,
+    Decision,
+    Note,
+    Restore,
+    Saved,
+    SharedRecord,
+)
 from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.placement.load import WINDOW_SECONDS
 from novacron.units import GIB, VmId
@@ -59,7 +66,13 @@ class Balancing(SharedRecord):
         return seconds * self.interval_seconds / WINDOW_SECONDS
 
 
-BALANCING: Final = Collection("balancing", Balancing)
+def _restore(restore: Restore, key: str, record: Balancing) -> Decision:
+    return Decision(
+        record, Note(f"automatic balancing, which is {'on' if record.enabled else 'off'}")
+    )
+
+
+BALANCING: Final = Collection("balancing", Balancing, Saved(_restore))
 KEY: Final = "cluster"
 
 

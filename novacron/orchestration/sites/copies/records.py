@@ -7,7 +7,7 @@ from typing import Final
 
 from pydantic import Field
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import TRANSIENT, Collection, SharedRecord
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.units import VmId
 
@@ -116,5 +116,6 @@ class StorageUse(SharedRecord):
     """What the places that are receiving a round may grow to."""
 
 
-COPIES: Final = Collection("site-copies", Copy)
-STORAGE_USE: Final = Collection("site-storage", StorageUse)
+# Each holder restores its own. An earlier record would have it delete a later copy.
+COPIES: Final = Collection("site-copies", Copy, TRANSIENT)
+STORAGE_USE: Final = Collection("site-storage", StorageUse, TRANSIENT)

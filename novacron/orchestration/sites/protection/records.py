@@ -7,7 +7,17 @@ from typing import Final
 
 from pydantic import Field
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    BOOKKEEPING,
+    Collection,
+    Decision,
+    Note,
+    Restore,
+    Saved,
+    SharedRecord,
+)
+from novacron.orchestration.frame.records.pairings import PAIRINGS
+from novacron.orchestration.sites.copies.bounds import MAX_KEEP_SECONDS
 from novacron.orchestration.sites.copies.records import Policy
 from novacron.parsing.project_names import project_of
 from novacron.units import VmId
@@ -123,5 +133,22 @@ class Progress(SharedRecord):
         return self.confirmation if self.confirmation.round == self.round else Confirmation()
 
 
-PROTECTIONS: Final = Collection("site-protections", Protection)
-PROGRESS: Final = Collection("site-progress", Progress)
+def _restore(restore: Restore, key: str, protection: Protection) -> Decision:
+    """The protection returns with the longest history, so that it shortens that of no copy.
+
+    Leaving it out would delete more: the copies of VMs without a protection expire.
+    """
+    pairings = (*restore.live(PAIRINGS).values(), *restore.saved(PAIRINGS).values())
+    site = next((one.name for one in pairings if one.id == protection.pairing), "SITE")
+    policy = protection.policy.model_copy(update={"keep_seconds": MAX_KEEP_SECONDS})
+    return Decision(
+        protection.model_copy(update={"policy": policy}),
+        Note(
+            f"protection {protection.name} at site {site}, which sends rounds again, and keeps their history for {MAX_KEEP_SECONDS // 86_400} days until you shorten it",
+            f"novacron site protect --name {protection.name} --to {site} --keep {protection.policy.keep_seconds}s",
+        ),
+    )
+
+
+PROTECTIONS: Final = Collection("site-protections", Protection, Saved(_restore))
+PROGRESS: Final = Collection("site-progress", Progress, BOOKKEEPING)

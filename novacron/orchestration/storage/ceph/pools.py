@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Container
 from typing import TYPE_CHECKING, Annotated
 
 from pydantic import model_validator
 
-from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    SECRET_SUFFIX,
+    Collection,
+    Note,
+    Omitted,
+    SharedRecord,
+)
 from novacron.cluster.state.sealing.service import SEALING
 from novacron.cluster.state.store import Put
 from novacron.files.stored import OMITTED_IF_EMPTY
@@ -49,7 +56,25 @@ class _CephPools(Collection[CephPool]):
         return Put(self.prefix + key, record.model_dump_json(exclude=omitted).encode())
 
 
-CEPH_POOLS = _CephPools(f"ceph-pools{SECRET_SUFFIX}", CephPool)
+def _describe_omitted(name: str, pool: CephPool) -> Note | None:
+    if pool.settings is None:
+        return None
+    words = ["novacron", "pool", "add", name, "--rbd", pool.settings.rbd_pool]
+    words += ["--ceph-config", "FILE", "--keyring", "FILE", "--ceph-user", pool.settings.user]
+    return Note(f"Ceph pool {name}, unless a node still has it", shlex.join(words))
+
+
+CEPH_POOLS = _CephPools(
+    f"ceph-pools{SECRET_SUFFIX}",
+    CephPool,
+    Omitted(
+        Note(
+            "Ceph pools, unless a node still has them",
+            "novacron pool add NAME --rbd POOL --ceph-config FILE --keyring FILE",
+        ),
+        _describe_omitted,
+    ),
+)
 _CONTENTS = {"machines": "VMs", "images": "images", "trash": "trash entries"}
 
 

@@ -7,7 +7,15 @@ from typing import Final, Literal
 
 from pydantic import Field
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import (
+    BOOKKEEPING,
+    Collection,
+    Decision,
+    Note,
+    Restore,
+    Saved,
+    SharedRecord,
+)
 from novacron.vm.spec import Image
 
 STATE_TIMEOUT_SECONDS: Final = 5.0
@@ -76,7 +84,12 @@ class NodePools(SharedRecord):
     pools: tuple[MountedPool, ...]
 
 
-IMAGES: Final = Collection("images", ImageContent)
-IMAGE_NAMES: Final = Collection("image-names", ImageName)
-IMAGE_USES: Final = Collection("image-uses", ImageUse)
-POOLS: Final = Collection("pools", NodePools)
+def _restore(restore: Restore, key: str, content: ImageContent) -> Decision:
+    names = ", ".join(sorted(content.image_names()))
+    return Decision(content, Note(f"the record of image {names}") if names else None)
+
+
+IMAGES: Final = Collection("images", ImageContent, Saved(_restore))
+IMAGE_NAMES: Final = Collection("image-names", ImageName, BOOKKEEPING)
+IMAGE_USES: Final = Collection("image-uses", ImageUse, BOOKKEEPING)
+POOLS: Final = Collection("pools", NodePools, BOOKKEEPING)

@@ -244,7 +244,7 @@ async def test_an_upgrade_leaves_no_clear_text_and_every_node_keeps_its_access(
         await a.call("POST", "backup-targets", name="new", location=vault, password=PASSWORD)
         await until(lambda: "new" in b.real["orchestration"].context.cluster.view(TARGETS))
         assert (await location_on(b, "new")).password == PASSWORD
-        saved = base64.b64decode((await (await a.state.backups()).download("", 0))["data"])
+        saved = base64.b64decode((await a.call("POST", "cluster/backup"))["data"])
         assert not any(".secret/" in key for key in backup_file.decode(saved).records)
 
         await check_what_stops_a_scrub(a, b, c)

@@ -98,5 +98,7 @@ export async function downloadClusterBackup() {
   const href = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
   h("a", { href, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60000);
-  openNotification("Cluster backup")("done", `${name} has ${count(part.records, "record")}.`);
+  const lacking = (part.lacking ?? []).map((note) => note.text).join("; ");
+  const rest = lacking && ` It holds no secrets, so it lacks: ${lacking}. A restore names the commands that add them again.`;
+  openNotification("Cluster backup")("done", `${name} has ${count(part.records, "record")}.${rest}`);
 }
