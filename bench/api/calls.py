@@ -16,6 +16,10 @@ TLS connection as with `vm list`. It alternates with `list_empty_ms`, for a proj
 `*_cpu_ms` is the CPU time of all nodes during a call, and `*_background_cpu_ms` is what idle nodes
 use in the same time.
 
+`plans` fills a cluster of three nodes with 10,000 stopped VMs and another with 100, and asks each in
+turn for the dry runs of five changes to one VM. `plan_10000_to_100`, which should be at most 2, is
+the worst ratio of their median times. A call includes its two audit records.
+
 `apply` gives one node 100 stopped VMs and another 1,000, and applies to each in turn the file that
 lists them all. `unchanged_apply_1000_to_100`, which should be at most 12, is the ratio of the median
 CPU seconds that this costs the nodes and their children. The nodes have no rate limit.
@@ -42,6 +46,7 @@ from typing import Any
 
 from bench import plotting
 from bench.api.apply import measure_apply
+from bench.api.plans import measure_plans
 from bench.api.projects import measure_projects
 from bench.backends.rest_load import Client, admin_token
 from bench.harness import (
@@ -55,7 +60,7 @@ from bench.harness import (
 )
 from bench.nodes.node import BootedNode, cpu_seconds
 
-PARTS = ("rest", "grpc", "events", "page", "login", "projects", "apply")
+PARTS = ("rest", "grpc", "events", "page", "login", "projects", "plans", "apply")
 PATHS = {"rest": "/api/v1/version", "grpc": "/novacron.v1.NovaCron/Version"}
 """The version handler does almost nothing, so these paths measure request overhead."""
 MEMBER_PATH = "/api/v1/vms"
@@ -89,6 +94,8 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
             result[part] = _measure_login(args.rounds, args.calls)
         elif part == "projects":
             result[part] = measure_projects(args.vms, args.projects, args.rounds)
+        elif part == "plans":
+            result[part] = measure_plans(args.vms, args.rounds)
         elif part == "apply":
             result[part] = measure_apply(args.file_vms, args.rounds)
         else:

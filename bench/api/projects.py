@@ -42,9 +42,7 @@ def measure_projects(vms: int, projects: int, rounds: int) -> Figures:
         counts = [len(range(first, vms, NODE_COUNT)) for first in range(NODE_COUNT)]
         cluster.seed(counts, lambda number: f"team-{number // each}_vm-{number}")
         cluster.wait_settled(vms)
-        # On a busy host, nodes that are still publishing their VMs get little CPU, and look idle.
-        wait_until(lambda: _has_published(cluster, vms), "the records of all VMs")
-        wait_until(lambda: _has_all_names(cluster, vms), "the names of all VMs")
+        wait_published(cluster, vms)
         cluster.wait_idle()
         before = _cpu_seconds(cluster)
         time.sleep(IDLE_SECONDS)
@@ -59,6 +57,12 @@ def measure_projects(vms: int, projects: int, rounds: int) -> Figures:
         **full.medians("list_filtered", idle_share),
         **empty.medians("list_empty", idle_share),
     }
+
+
+def wait_published(cluster: LoopbackCluster, vms: int) -> None:
+    """On a busy host, nodes that are still publishing their VMs get little CPU, and look idle."""
+    wait_until(lambda: _has_published(cluster, vms), "the records of all VMs")
+    wait_until(lambda: _has_all_names(cluster, vms), "the names of all VMs")
 
 
 def _has_published(cluster: LoopbackCluster, vms: int) -> bool:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bench import __main__ as entry
-from bench.api import calls
+from bench.api import calls, plans
 from tests.sampling import soak_only
 
 pytestmark = pytest.mark.slow
@@ -41,6 +41,14 @@ def test_a_members_list_is_measured_in_a_cluster(capsys: pytest.CaptureFixture[s
     figures = json.loads(capsys.readouterr().out)["projects"]
     assert figures["listed_vms"] == 4
     assert min(figures["list_filtered_ms"], figures["list_filtered_cpu_ms"]) > 0
+
+
+@soak_only
+def test_plans_are_measured_in_two_clusters(capsys: pytest.CaptureFixture[str]) -> None:
+    assert entry.main([*BRIEF, "plans", "--vms", "12", "--json"]) == 0
+    figures = json.loads(capsys.readouterr().out)["plans"]
+    ratios = [figures[f"{name}_10000_ms"] / figures[f"{name}_100_ms"] for name in plans.PLANS]
+    assert figures["plan_10000_to_100"] == round(max(ratios), 2)
 
 
 def test_projects_must_be_of_one_size(capsys: pytest.CaptureFixture[str]) -> None:

@@ -355,6 +355,15 @@ class ClusterStateService:
         await self._maintenance.admit_learner(node_id)
 
     @property
+    def lacks_quorum(self) -> bool:
+        """Whether this node knows that it has none. One that is no voter may not know."""
+        if self.active_file is not None or (voter_set := self.voter_list.current) is None:
+            return False
+        if self.node_id in voter_set.nodes:
+            return not (self.voter.running and self._maintenance.has_leader)
+        return not any(map(self.network.session, voter_set.nodes))
+
+    @property
     def health_problem(self) -> str:
         """The problem to report in the health check, or an empty string."""
         voter_set = self.voter_list.current

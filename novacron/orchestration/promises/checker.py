@@ -3,17 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
 
+import trio
+
+from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.orchestration.host.promises import Change, PlacedVm, Promise, PromisePart, Scene
 from novacron.orchestration.promises.scenes import ChangedScene
+from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.record import Record
 
 if TYPE_CHECKING:
     from novacron.orchestration.frame.cluster_records import ClusterRecords
     from novacron.orchestration.host.hooks import Hook
     from novacron.orchestration.promises.known_vms import KnownVms
+
+_NO_QUORUM: Final = (
+    "this node has no quorum, so schedules, protections and the VMs of other nodes may have changed "
+    "unseen, and a fail-over or `vm recover` may lack what changes here until the quorum returns"
+)
 
 
 class Checked(Record):
@@ -55,9 +66,17 @@ class PromiseChecker:
 
     def why_stale(self) -> str:
         """Return why this node's copy of the cluster's records may be out of date, if it may."""
-        if self._cluster.is_complete:
+        service = self._cluster.service
+        is_current = self._cluster.is_complete and not (service and service.lacks_quorum)
+        return "" if is_current else _NO_QUORUM
+
+    async def confirm_current(self, within_seconds: float) -> str:
+        """Like :meth:`why_stale`, but by asking a quorum."""
+        if not self._cluster.is_in_cluster:
             return ""
-        return (
-            "this node cannot confirm that its copy of the cluster's records is current, as it has "
-            "no quorum; schedules, protections and the VMs of other nodes may have changed"
-        )
+        with trio.move_on_after(within_seconds), suppress(StateError):
+            await self._cluster.wait_synchronized()
+            collections = await self._cluster.loaded(within_seconds)
+            await collections.read(PROJECTS, DEFAULT_PROJECT, within=within_seconds)
+            return ""
+        return _NO_QUORUM

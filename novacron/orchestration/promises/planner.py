@@ -9,6 +9,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.promises import effects
+from novacron.pacing.timeouts import hang_timeout
 from novacron.units import VmId
 
 if TYPE_CHECKING:
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 
 MAX_EFFECTS: Final = 1000
 """The others are counted. A schedule may cover 10,000 VMs."""
+QUORUM_SECONDS: Final = 1.0
+DRY_RUN_QUORUM_SECONDS: Final = hang_timeout(3.0)
 
 
 class Planner:
@@ -26,11 +29,17 @@ class Planner:
         self._vms = vms
         self._checker = checker
 
-    async def plan(self, change: Change, may_show: Callable[[str], bool]) -> responses.Plan:
+    async def plan(
+        self, change: Change, may_show: Callable[[str], bool], *, is_dry_run: bool = False
+    ) -> responses.Plan:
         """Return the effects of *change* on the VMs whose names the caller *may_show*."""
+        # A change does not wait for a quorum that seems to be there, and only briefly for another.
+        if (stale := self._checker.why_stale()) or is_dry_run:
+            seconds = DRY_RUN_QUORUM_SECONDS if is_dry_run else QUORUM_SECONDS
+            stale = await self._checker.confirm_current(seconds)
         before, after = self._checker.scene(), self._checker.scene(change)
         found = [*map(effects.of_loss, change.losses)]
-        unknown = dict.fromkeys(filter(None, (*change.unknown, self._checker.why_stale())))
+        unknown = dict.fromkeys(filter(None, (*change.unknown, stale)))
         for id in self._concerned(change, before):
             await trio.lowlevel.checkpoint()
             try:

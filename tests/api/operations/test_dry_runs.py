@@ -14,7 +14,7 @@ from tests.api.routes import OPERATIONS
 from tests.api.vm_layer import SMALL_VM, Vm
 
 FOR_ADMINS = ("cluster.shutdown", "network.create", "site.migrate", "source.import")
-PLANS = [row for row in OPERATIONS if row.dry_run == "always" and row.action not in FOR_ADMINS]
+PLANS = [row for row in OPERATIONS if row.path.endswith("/plan") and row.action not in FOR_ADMINS]
 """Without those for administrators, whose role is usually not forwarded to another node."""
 BODIES: dict[str, dict[str, Any]] = {
     "vm.create.plan": SMALL_VM | {"name": "db"},
@@ -34,8 +34,9 @@ def audited(node: Node) -> list[tuple[str, bool]]:
 
 def test_every_operation_with_a_dry_run_declares_it() -> None:
     for row in OPERATIONS:
-        assert (row.dry_run == "always") == row.path.endswith("/plan"), row.name
-        on_request = "dry_run" in row.request_record().model_fields
+        is_plan = row.path.endswith("/plan") or row.path.startswith("/plans/")
+        assert (row.dry_run == "always") == is_plan, row.name
+        on_request = "dry_run" in row.request_record().model_fields and not is_plan
         assert (row.dry_run == "on request") == on_request, row.name
 
 
@@ -69,6 +70,14 @@ async def test_by_rest_on_the_node_that_is_asked_and_on_the_one_that_answers(
         await client.post("/api/v1/vms/web/migrate", json={"to": "b"})
     expected = [*((f"{row.action}.plan", True) for row in PLANS), ("vm.migrate", False)]
     assert audited(pair.a) == audited(pair.b)[1:] == expected
+
+
+async def test_the_plan_of_a_change_on_the_node_that_is_asked_and_on_the_vms(
+    pair: Pair, web_on_b: Vm
+) -> None:
+    async with calling(pair.a, Role.OPERATOR) as client:
+        assert (await client.delete("/api/v1/plans/vms/web")).json()["effects"]
+    assert audited(pair.a) == audited(pair.b)[1:] == [("vm.delete.plan", True)]
 
 
 async def test_a_restore_is_a_dry_run_only_on_request(node: Node) -> None:

@@ -1,6 +1,7 @@
 """Each operation of the table is called on real nodes, and its response must be as declared.
 
-The same calls are made by REST and by gRPC. The tables below name the few operations whose
+The same calls are made by REST and by gRPC, each planned change after its dry run, which must
+foretell it. The tables below name the few operations whose
 successful response is not validated here.
 """
 
@@ -19,6 +20,7 @@ import trio
 
 from novacron.api.grpc.methods import to_camel_case
 from novacron.api.operations import Operation
+from novacron.api.operations.plans import NAME_PREFIX, PLANNED
 from novacron.boot.report import BootReport
 from novacron.boot.report_store import ReportStore
 from novacron.monitoring.alerts.receivers import Webhook
@@ -41,7 +43,9 @@ from tests.orchestration.sites.paired import paired_sites
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.waiting import until
 
-ROWS = {row.name: row for row in OPERATIONS}
+DRY_RUNS = {name: row for name in PLANNED for row in OPERATIONS if row.name == NAME_PREFIX + name}
+"""By the name of their change, with which they are called."""
+ROWS = {row.name: row for row in OPERATIONS if row not in DRY_RUNS.values()}
 
 ONLY_BY_ERROR = {
     "vm.pause": "needs a running guest",
@@ -106,6 +110,11 @@ BACKUPS = {name for name in ROWS if name.startswith("backup.")}
 """They run restic, and have a test of their own."""
 
 
+def _effects(plan: dict[str, Any] | None) -> list[tuple[str, ...]]:
+    effects = plan["effects"] if plan else []
+    return [(one["vm"], one["outcome"], one["kind"], one["subject"]) for one in effects]
+
+
 class Rest:
     """Calls operations by name, with the lowest role that may, and validates each response."""
 
@@ -133,8 +142,14 @@ class Rest:
 
     async def __call__(self, name: str, /, **fields: Any) -> Any:
         """Return the response of a call that must succeed."""
+        if dry_run := DRY_RUNS.get(name):
+            plan = await self._succeed(dry_run, fields)
+            dry_run.answer_record().model_validate_json(json.dumps(plan))
+            assert (plan["refusal"], plan["unknown"]) == (None, []), name
         response = await self._succeed(ROWS[name], fields)
         ROWS[name].answer_record().model_validate_json(json.dumps(response))
+        if dry_run:
+            assert _effects(response.get("plan")) == _effects(plan), name
         self.succeeded.add(name)
         return response
 
@@ -150,6 +165,10 @@ class Rest:
         assert (await self("task.cancel", task=task["id"]))["state"] == "cancelled"
 
     async def fails(self, name: str, code: str, /, **fields: Any) -> None:
+        if (dry_run := DRY_RUNS.get(name)) and code.endswith("not_found"):
+            assert await self._error_code(dry_run, fields) == code, name
+        elif dry_run:
+            assert (await self._succeed(dry_run, fields))["refusal"]["code"] == code, name
         assert await self._error_code(ROWS[name], fields) == code, name
         self.refused.add(name)
 

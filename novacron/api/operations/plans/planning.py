@@ -42,7 +42,7 @@ class Planning(Group):
         plan = _empty_plan()
         try:
             change = await self._describe(operation, caller, request)
-            plan = await self._plan(change, caller)
+            plan = await self._plan(change, caller, is_dry_run=True)
             if change.check is not None:
                 await change.check()
         except (DeniedError, NotFoundError):
@@ -84,8 +84,11 @@ class Planning(Group):
         change: Change = await getattr(changes, operation.name.replace(".", "_"))(caller, request)
         return change
 
-    async def _plan(self, change: Change, caller: Caller) -> responses.Plan:
-        return await (await self._use(Promises)).planner.plan(change, caller.scope.allows)
+    async def _plan(
+        self, change: Change, caller: Caller, *, is_dry_run: bool = False
+    ) -> responses.Plan:
+        planner = (await self._use(Promises)).planner
+        return await planner.plan(change, caller.scope.allows, is_dry_run=is_dry_run)
 
 
 def is_unavailable(error: NovaCronError) -> bool:
