@@ -9,6 +9,8 @@ from novacron.tasks.record import LastingEffect, Task
 
 log = logging.getLogger("novacron.tasks")
 
+CUT_OFF = "task.cut_off"
+
 
 def error_to_dict(exc: NovaCronError) -> dict[str, str]:
     error = {"what": exc.what, "why": exc.why, "remedy": exc.remedy, "code": exc.code}
@@ -31,7 +33,7 @@ def cut_off_error(task: Task) -> dict[str, str]:
         why += "; the rollback is pending" if task.undo else "; open steps were rolled back"
         remedy = "run the operation again, unless it had already taken effect"
     what = f"{task.kind} of {task.subject} was interrupted"
-    return {"what": what, "why": why, "remedy": remedy, "code": "task.cut_off"}
+    return {"what": what, "why": why, "remedy": remedy, "code": CUT_OFF}
 
 
 def with_lasting_effect(cause: dict[str, str] | None, effect: LastingEffect) -> dict[str, str]:

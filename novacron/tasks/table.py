@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.tasks")
 
 PROGRESS_INTERVAL_SECONDS = 0.2
+END_NOTICE_KIND = "task_end"
+"""The records of ends that :mod:`novacron.tasks.audit` has yet to write to the audit log."""
 
 
 class TaskTable:
@@ -46,6 +49,7 @@ class TaskTable:
         self._entries: dict[str, TaskEntry] = {}
         self._unfinished: dict[str, TaskEntry] = {}  # waiting, running or to roll back; by age
         self.unreadable: Sequence[UnreadableRecord] = ()
+        self.on_end_notice: Callable[[], None] = lambda: None
 
     async def open(self) -> None:
         """Load the stored tasks. The queue rolls back those that were interrupted."""
@@ -201,6 +205,7 @@ class TaskTable:
         error: dict[str, str] | None = None,
         result: Mapping[str, Any] | None = None,
     ) -> Task:
+        is_cut_off = error is not None and error.get("code") == failures.CUT_OFF
         if state != "done" and (effect := entry.task.lasting_effect):
             state, error = "failed", failures.with_lasting_effect(error, effect)
         ended: dict[str, Any] = {
@@ -212,7 +217,10 @@ class TaskTable:
         if state == "done":
             ended["undo"] = ()
         task = entry.task.model_copy(update=ended)
-        await self._store_task(task, [*changes, *self._prune_history()])
+        notices = [_end_notice(task, is_cut_off=is_cut_off)] if _was_requested(task) else []
+        await self._store_task(task, [*changes, *notices, *self._prune_history()])
+        if notices:
+            self.on_end_notice()
         return task
 
     def _show_end(self, entry: TaskEntry, task: Task) -> None:
@@ -245,3 +253,14 @@ class TaskTable:
         entry.wake_waiters()
         task = entry.task
         self.events.publish_task(task)
+
+
+def _was_requested(task: Task) -> bool:
+    """The node's own tasks and those of schedules recur, and would flood the audit log."""
+    return bool(task.caller) and not task.caller.startswith("schedule:")
+
+
+def _end_notice(task: Task, *, is_cut_off: bool) -> Put:
+    fields = task.model_dump(include={"id", "kind", "subject", "caller", "finished_at", "error"})
+    fields["state"] = "interrupted" if is_cut_off else task.state
+    return Put(END_NOTICE_KIND, task.id, None, json.dumps(fields))

@@ -54,6 +54,9 @@ async def test_a_relayed_import_that_fails_later_has_its_task_on_record(pair: Pa
     assert task["state"] == "failed"
     for node in (pair.a, pair.b):
         await assert_outcome(node, "vm.create", name="web", task=task["id"])
+    await until(pair.b, "task.end", "failure")
+    assert_facts(pair.b, "task.end", name="web", task=task["id"], state="failed")
+    assert on_record(pair.b, "task.end")[0]["actor"] == on_record(pair.b, "vm.create")[0]["actor"]
 
 
 @pytest.mark.parametrize(

@@ -122,7 +122,7 @@ def test_a_running_machine_goes_to_another_node_and_back_and_a_node_is_drained(
     assert in_guest(two, "memory check").startswith("good")
 
     # What happened is on record at both ends.
-    records = json.loads(two.run("audit", "show", "--json"))["records"]
+    records = json.loads(two.run("audit", "show", "--last", "1000", "--json"))["records"]
     assert {"vm.prepare", "vm.take", "node.drain"} <= {record["action"] for record in records}
 
 

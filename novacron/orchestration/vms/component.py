@@ -8,6 +8,7 @@ from novacron.component import Criticality
 from novacron.environment import Resources
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
+from novacron.security import Security
 
 if TYPE_CHECKING:
     from novacron.orchestration.vms.wiring import VmServices
@@ -18,9 +19,12 @@ class Vms(Feature["VmServices"]):
     loads: ClassVar[Loads] = Loads.BEFORE_READY
     criticality: ClassVar[Criticality] = Criticality.CRITICAL
 
-    def __init__(self, orchestration: Orchestration, resources: Resources) -> None:
+    def __init__(
+        self, orchestration: Orchestration, resources: Resources, security: Security
+    ) -> None:
         super().__init__(orchestration)
         self._reserve = resources.reserve
+        self._security = security
         self._provide(
             orchestration.hooks.admit_write, lambda services: services.disk_guard.admit_write
         )
@@ -38,4 +42,13 @@ class Vms(Feature["VmServices"]):
             self.orchestration.warn,
             self.orchestration.wait_open,
             self._reserve,
+            self._audit_task_ends,
         )
+
+    async def _audit_task_ends(self, key: str) -> None:
+        from novacron.tasks.table import END_NOTICE_KIND
+
+        if await self.host.records.ids(END_NOTICE_KIND):
+            from novacron.tasks.audit import audit_ends
+
+            await audit_ends(self.host.records, self._security.audit)

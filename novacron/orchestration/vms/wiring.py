@@ -13,7 +13,14 @@ from novacron.errors import NovaCronError
 from novacron.files.disk_reserve import DiskReserve
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.frame.containment import contained
-from novacron.orchestration.frame.controller import BackgroundWork, Loop, loop_pass, report_error
+from novacron.orchestration.frame.controller import (
+    WHOLE,
+    BackgroundWork,
+    Controller,
+    Loop,
+    loop_pass,
+    report_error,
+)
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
@@ -51,6 +58,7 @@ class VmServices(FeatureServices):
         warn: Callable[[Iterable[str]], None],
         wait_open: Callable[[], Awaitable[None]],
         reserve: DiskReserve,
+        audit_task_ends: Callable[[str], Awaitable[None]],
     ) -> None:
         self._host = host
         self._view = context.view
@@ -72,6 +80,8 @@ class VmServices(FeatureServices):
         self.vms = VmService(host, context, self.provisioner, self.commands)
         self.capacity = HostCapacity(host)
         self.agent = Agent(host, context.settings, fence, self.disk_guard, self.stalled_guests)
+        self._task_ends = Controller("audit the ends of tasks", audit_task_ends)
+        host.tasks.on_end_notice = lambda: self._task_ends.enqueue(WHOLE)
         self._is_taking_over = False
         self._settled = trio.Event()
         self._pools_prepared = host.power.state_saver.pools_prepared
@@ -122,6 +132,7 @@ class VmServices(FeatureServices):
             self.agent.log_controller,
             self.overlays.controller,
             self.vms.growth.controller,
+            self._task_ends,
             Loop("probe QEMU", self._probe_qemu),
             Loop("arm the host's watchdog", self._host.hypervisor.watchdog.run),
         )
