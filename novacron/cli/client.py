@@ -24,6 +24,7 @@ from novacron.cli.client_errors import ResourceMissingError as ResourceMissingEr
 from novacron.cli.context_file import LOCAL, Context, Contexts, read_token, selected_context
 from novacron.cli.endpoint import ApiEndpoint, parse_address, port_or_default
 from novacron.cli.endpoint import split_address as split_address
+from novacron.cli.losses import Losses, losses_of
 from novacron.cli.project_selection import selected_project
 from novacron.errors import ApiError
 from novacron.pacing.timeouts import hang_timeout
@@ -81,6 +82,7 @@ class NodeClient(ApiEndpoint):
         self._knows_projects = False
         self._token = token
         self.route: NodeRoute | None = None  # Set if other nodes would accept the credentials.
+        self.losses = Losses()
 
     def follow(self, context: Context, choice: Choice, route: NodeRoute | None = None) -> None:
         """Let calls go to other nodes of the *context*, on the *route* of earlier calls if given.
@@ -222,6 +224,27 @@ class NodeClient(ApiEndpoint):
         changes = method != "GET" and not (method == "POST" and harmless)
         if changes:
             self.check_knows_projects()
+        document = self._request(method, path, content, action, timeout_seconds, length, changes)
+        if changes and isinstance(document, dict) and not _asks_for_dry_run(content):
+            self._note_plan(method, path, document)
+        return document
+
+    def _note_plan(self, method: str, path: str, response: dict[str, Any]) -> None:
+        plan = response.get("plan")
+        # Some released responses have another kind of plan.
+        if isinstance(plan, dict) and "effects" in plan:
+            self.losses.add(method, path, response["plan"], response.get("task", {}).get("id"))
+
+    def _request(
+        self,
+        method: str,
+        path: str,
+        content: bytes | Iterable[bytes] | None,
+        action: str,
+        timeout_seconds: float,
+        length: int | None,
+        changes: bool,
+    ) -> Any:
         connection = self._connect_on_route(timeout_seconds)
 
         def send(connection: http.client.HTTPConnection) -> tuple[int, bytes]:
@@ -386,6 +409,12 @@ def _parse_json(body: bytes) -> Any:
         return None
 
 
+def _asks_for_dry_run(content: bytes | Iterable[bytes] | None) -> bool:
+    """Nodes refuse a field that they do not know, so none makes the change in spite of this one."""
+    body = _parse_json(content) if isinstance(content, bytes) else None
+    return isinstance(body, dict) and body.get("dry_run") is True
+
+
 def _outcome_unknown_error(cause: ApiError, path: str) -> OutcomeUnknownError:
     """Return the error for an API write request that may or may not have taken effect."""
     hint = next(
@@ -425,6 +454,7 @@ def client_for(args: argparse.Namespace) -> NodeClient:
             _follow_context(client, context, args)
     client.project = selected_project(args, client.project)
     client.node = getattr(args, "at_node", None) or ""
+    client.losses = losses_of(args)
     return client
 
 

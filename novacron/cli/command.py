@@ -7,8 +7,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
 from novacron.cli.calls import Start
+from novacron.cli.losses import losses_of
 from novacron.cli.manual import Examples, manual
 from novacron.cli.options import AT_NODE, CONNECTION, JSON, TASK, WATCH, Option
+from novacron.cli.output.result import is_silent
 from novacron.config.options import add_configuration_options
 
 Subparsers: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
@@ -77,10 +79,17 @@ class Command:
         before, after = self.reach or reach
         for add in (*before, *self.options, *after):
             add(parser)
-        parser.set_defaults(run=self._run_once_or_watch, parser=parser)
+        parser.set_defaults(run=self._run_and_name_losses, parser=parser)
         if self.watch is not None:
             WATCH(parser)
             parser.set_defaults(woken_by=self.watch)
+
+    def _run_and_name_losses(self, args: argparse.Namespace) -> int:
+        losses = losses_of(args)
+        try:
+            return self._run_once_or_watch(args)
+        finally:
+            losses.report(only_warnings=is_silent(args))
 
     def _run_once_or_watch(self, args: argparse.Namespace) -> int:
         if self.watch is None or not args.watch:

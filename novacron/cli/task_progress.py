@@ -15,6 +15,7 @@ from novacron.cli.client_errors import (
     OutcomeUnknownError,
 )
 from novacron.cli.follower import RetryingClient
+from novacron.cli.losses import losses_of
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import format_seconds, format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
@@ -92,6 +93,7 @@ class TaskRunner:
                 ) from error
         self.progress.close()
         self.ended.append(task)
+        losses_of(self._args).note_ended(task)
         return task
 
     def run(
@@ -107,11 +109,14 @@ class TaskRunner:
         names), a rejected request does not stop the others, and ``--json`` prints a list.
         """
         tasks: list[responses.Task] = []
+        plans: dict[str, responses.Plan] = {}
         refused = False
         for start in starts:
             try:
                 started = start(self.client)
                 tasks.append(started["task"])
+                if plan := started.get("plan"):
+                    plans[started["task"]["id"]] = plan
                 if cost := started.get("cost"):
                     self.note_cost(cost)
             except ApiError as error:
@@ -130,7 +135,8 @@ class TaskRunner:
                 if task["state"] not in ENDED:
                     print(task_still_running_hint(task), file=sys.stderr)
             return exits.INTERRUPTED
-        print_result(self._args, {"tasks": tasks} if several else tasks[0], ())
+        shown = [{**one, "plan": plans[one["id"]]} if one["id"] in plans else one for one in tasks]
+        print_result(self._args, {"tasks": shown} if several else shown[0], ())
         failed = any(task["state"] in ENDED and not succeeded(task) for task in tasks)
         return EXIT_FAILED if failed or refused else 0
 

@@ -7,6 +7,7 @@ import sys
 from argparse import Namespace
 from collections.abc import Callable, Iterable
 
+from novacron.cli.losses import losses_of
 from novacron.cli.output.tables import as_json
 
 Text = str | Iterable[str] | Callable[[], str | Iterable[str]]
@@ -49,6 +50,7 @@ def print_note(args: Namespace, text: Text, *, despite_quiet: bool = False) -> N
     if not prints_json(args) and (despite_quiet or not is_quiet(args)):
         for line in _lines(text):
             print(line)
+            losses_of(args).note_printed(line)
 
 
 def print_warning(args: Namespace, text: Text) -> None:

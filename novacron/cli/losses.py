@@ -1,0 +1,107 @@
+"""Names what the changes of a command have ended or destroyed, from the plans in their responses.
+
+That happens once, when the command ends: by then it is known which tasks have failed, and what the
+command's own output has said.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from novacron.cli.output.plans import merged, omitted_lines, summed_up
+from novacron.cli.output.tables import cell
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+
+    from novacron import responses
+
+_GRAVE: Final = ("destroys", "trashes", "ends", "stops", "restarts")
+_ASKED_FOR: Final = {
+    r"DELETE vms/[^/]+": "vm disk snapshot nic",
+    r"POST vms/[^/]+/(stop|restart|migrate)": "vm",
+    r"DELETE vms/[^/]+/disks/[^/]+": "disk",
+    r"DELETE vms/[^/]+/nics/[^/]+": "nic",
+    r"DELETE vms/[^/]+/snapshots/[^/]+": "snapshot",
+    r"DELETE trash/[^/]+": "trash_entry",
+    r"DELETE backup-targets/[^/]+/backups/[^/]+": "stored_backup",
+    r"DELETE site-copies/[^/]+": "stored_copy",
+}
+"""By request, the kinds of effects that only repeat it. An ended promise is never among them."""
+_SAID_BY_NOTES: Final = {
+    "schedule": r"gets no (more )?backups by (schedule|the schedules) (\S+, )*{subject}(?![\w.-])",
+    "disk": r"^detached disks: (\S+, )*{subject}(,|$)",
+    "disk_content": r"^in the trash until |discarded its former state",
+}
+"""By kind, the words in which responses named a loss before there were plans, and still do."""
+
+
+class Losses:
+    """Collects the plans of one command's changes."""
+
+    def __init__(self) -> None:
+        self._plans: dict[object, responses.Plan] = {}  # By the id of its task, if it has one.
+        self._printed: list[str] = []
+
+    def add(self, method: str, path: str, plan: responses.Plan, task_id: str | None) -> None:
+        effects = without_obvious(method, path, plan["effects"])
+        self._plans[task_id or object()] = {**plan, "effects": effects}
+
+    def note_ended(self, task: responses.Task) -> None:
+        """A task that fails undoes its steps, and its error says what remains."""
+        if task["state"] != "done":
+            self._plans.pop(task["id"], None)
+
+    def note_printed(self, text: str) -> None:
+        """Keep the output that follows a change, which may name its losses already."""
+        if self._plans:
+            self.note_shown(text.splitlines())
+
+    def note_shown(self, lines: Iterable[str]) -> None:
+        """Keep the *lines* of a plan that the user has read before the change."""
+        self._printed += lines
+
+    def report(self, *, only_warnings: bool) -> None:
+        if lines := [*self._lines(only_warnings)]:
+            try:
+                sys.stdout.flush()
+            finally:
+                print(*lines, sep="\n", file=sys.stderr, flush=True)
+
+    def _lines(self, only_warnings: bool) -> Iterator[str]:
+        plan = merged(self._plans.values())
+        printed = "\n".join(self._printed)
+        effects = [one for one in plan["effects"] if not _is_said(one, printed)]
+        warnings = [*summed_up([one for one in effects if one["outcome"] in _GRAVE])]
+        # With other terms a promise may be worth less, as a port that opens to more peers.
+        warnings += summed_up([one for one in effects if one["outcome"] == "changes"])
+        warnings += omitted_lines(plan)
+        warnings += [line for line in map(cell, plan["unknown"]) if line not in printed]
+        notes = [] if only_warnings else [*map(cell, plan["notes"])]
+        yield from (f"novacron: warning: {line}" for line in warnings)
+        yield from (f"novacron: note: {line}" for line in notes if line not in printed)
+
+
+def losses_of(args: Namespace) -> Losses:
+    """Return those of the running command, which all its clients share."""
+    losses: Losses = vars(args).setdefault("losses", Losses())
+    return losses
+
+
+def without_obvious(
+    method: str, path: str, effects: Iterable[responses.PlanEffect]
+) -> list[responses.PlanEffect]:
+    """Return the *effects* that someone who sends this request has not asked for in so many words."""
+    request = f"{method} {re.sub('^nodes/[^/]+/', '', path).partition('?')[0]}"
+    kinds = next((one for route, one in _ASKED_FOR.items() if re.fullmatch(route, request)), "")
+    return [one for one in effects if one["kind"] not in kinds.split()]
+
+
+def _is_said(effect: responses.PlanEffect, printed: str) -> bool:
+    if re.search(rf"(?<![\w.-]){re.escape(cell(effect['text']))}$", printed, re.MULTILINE):
+        return True
+    pattern = _SAID_BY_NOTES.get(effect["kind"], "").format(subject=re.escape(effect["subject"]))
+    return bool(pattern and effect["outcome"] in _GRAVE and re.search(f"(?m){pattern}", printed))
