@@ -7,14 +7,14 @@ a list, one request is sent for each item. In a sentence, braces also name parse
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from urllib.parse import quote, urlencode
 
+from novacron.cli.dry_runs import try_each
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
-from novacron.errors import ApiError
 from novacron.system.exits import FAILED
 
 if TYPE_CHECKING:
@@ -159,19 +159,6 @@ class Columns(Generic[Item]):
             for item in response[self.member]
         ]
         return table(self.headings, rows) if rows or not self.empty else self.empty
-
-
-def try_each(items: Iterable[Item], call: Callable[[Item], Response]) -> list[Response]:
-    """Return the responses of the calls that succeed; print the errors of the others."""
-    from novacron.cli.output.failure import print_error
-
-    results = []
-    for item in items:
-        try:
-            results.append(call(item))
-        except ApiError as error:
-            print_error(error)
-    return results
 
 
 def quote_segment(text: str) -> str:

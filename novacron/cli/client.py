@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from novacron.cli.client_errors import (
+    CannotPlanError,
     GatewayError,
     LoginInvalidError,
     NodeBusyError,
@@ -22,6 +24,7 @@ from novacron.cli.client_errors import NodeResponseError as NodeResponseError
 from novacron.cli.client_errors import NodeUnreachableError as NodeUnreachableError
 from novacron.cli.client_errors import ResourceMissingError as ResourceMissingError
 from novacron.cli.context_file import LOCAL, Context, Contexts, read_token, selected_context
+from novacron.cli.dry_runs import ChangeWithheld
 from novacron.cli.endpoint import ApiEndpoint, parse_address, port_or_default
 from novacron.cli.endpoint import split_address as split_address
 from novacron.cli.losses import Losses, losses_of
@@ -36,6 +39,7 @@ if TYPE_CHECKING:
     import argparse
     import http.client
 
+    from novacron import responses
     from novacron.cli.node_choice import Choice
     from novacron.cli.node_route import NodeRoute
 
@@ -83,6 +87,7 @@ class NodeClient(ApiEndpoint):
         self._token = token
         self.route: NodeRoute | None = None  # Set if other nodes would accept the credentials.
         self.losses = Losses()
+        self.is_dry_run = False  # Then it sends no request that could change something.
 
     def follow(self, context: Context, choice: Choice, route: NodeRoute | None = None) -> None:
         """Let calls go to other nodes of the *context*, on the *route* of earlier calls if given.
@@ -176,6 +181,27 @@ class NodeClient(ApiEndpoint):
         """Send ``DELETE /api/v1/<path>`` and return the JSON response; see :meth:`post`."""
         return self._call_api("DELETE", path, b"", action, WRITE_TIMEOUT_SECONDS)
 
+    def plan(self, method: str, path: str, content: Any = None) -> responses.Plan:
+        """Return the node's plan of a request, which is not made. Raises CannotPlanError, ApiError."""
+        body = b"" if content is None else json.dumps(content).encode()
+        return self._request_plan(method, path, body)
+
+    def _request_plan(self, method: str, path: str, body: bytes) -> responses.Plan:
+        target = re.sub(r"^(nodes/[^/]+/)?", r"\1plans/", path)
+        try:
+            plan: responses.Plan = self._request(
+                method, target, body, "", WRITE_TIMEOUT_SECONDS, None, changes=False
+            )
+        except ResourceMissingError as error:
+            if not error.what.startswith("there is nothing at"):
+                raise
+            raise CannotPlanError(
+                "the node cannot plan this change",
+                why="its release has no dry run for it",
+                remedy="nothing was changed; upgrade the node, or run the command without --dry-run",
+            ) from error
+        return plan
+
     def target(self, path: str) -> str:
         """Return the HTTP request target for the API path *path*."""
         if not self.node or path.startswith("nodes/"):
@@ -222,10 +248,18 @@ class NodeClient(ApiEndpoint):
         # A login whose response was lost is of no use to anyone, so it can simply be repeated.
         harmless = path.endswith(_READ_ONLY_POSTS) or path.startswith("login/")
         changes = method != "GET" and not (method == "POST" and harmless)
+        has_effect = changes and not _asks_for_dry_run(content)
+        if has_effect and self.is_dry_run:
+            if not isinstance(content, bytes):
+                raise CannotPlanError(
+                    "a dry run uploads no file",
+                    remedy="add the file with `novacron image import`, and give the image's name",
+                )
+            raise ChangeWithheld([self._request_plan(method, path, content)])
         if changes:
             self.check_knows_projects()
         document = self._request(method, path, content, action, timeout_seconds, length, changes)
-        if changes and isinstance(document, dict) and not _asks_for_dry_run(content):
+        if has_effect and isinstance(document, dict):
             self._note_plan(method, path, document)
         return document
 
@@ -454,7 +488,7 @@ def client_for(args: argparse.Namespace) -> NodeClient:
             _follow_context(client, context, args)
     client.project = selected_project(args, client.project)
     client.node = getattr(args, "at_node", None) or ""
-    client.losses = losses_of(args)
+    client.losses, client.is_dry_run = losses_of(args), bool(getattr(args, "dry_run", False))
     return client
 
 

@@ -70,6 +70,12 @@ class ResourceMissingError(ApiError, NotFoundError):
     missing = "unknown"
 
 
+class CannotPlanError(ApiError, UnavailableError):
+    """A dry run has no plan, because the node has none for that change."""
+
+    code = "cli.cannot_plan"
+
+
 class ProxyRefusedError(ApiError, DeniedError):
     """The context's proxy is invalid or denied access."""
 

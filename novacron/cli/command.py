@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
 from novacron.cli.calls import Start
+from novacron.cli.dry_runs import ChangeWithheld, show_dry_run
 from novacron.cli.losses import losses_of
 from novacron.cli.manual import Examples, manual
 from novacron.cli.options import AT_NODE, CONNECTION, JSON, TASK, WATCH, Option
@@ -88,6 +89,8 @@ class Command:
         losses = losses_of(args)
         try:
             return self._run_once_or_watch(args)
+        except ChangeWithheld as withheld:
+            return show_dry_run(args, withheld)
         finally:
             losses.report(only_warnings=is_silent(args))
 

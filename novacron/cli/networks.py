@@ -11,7 +11,7 @@ from novacron.cli.calls import Call, quote_segment
 from novacron.cli.client import client_for
 from novacron.cli.command import CONNECTED_NODE, Command, Group
 from novacron.cli.current_project import shortener
-from novacron.cli.options import QUIET, Option, argument, option, section, together
+from novacron.cli.options import DRY_RUN, QUIET, Option, argument, option, section, together
 from novacron.cli.output.result import print_result, print_warning
 from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.stored import ArgumentError
@@ -284,6 +284,7 @@ COMMANDS = [
             option("--gateway-node NODE", "hand the gateway over to this node"),
             _NETWORK,
             QUIET,
+            DRY_RUN,
         ),
         Command(
             "delete - Delete a guest network",
@@ -292,6 +293,7 @@ COMMANDS = [
             Call("DELETE /networks/{name}", _format_deleted),
             _NETWORK,
             QUIET,
+            DRY_RUN,
         ),
         reach=CONNECTED_NODE,
         default="list",

@@ -83,6 +83,7 @@ def defaults(**values: object) -> Option:
 JSON = flag("--json", "print the result as JSON")
 QUIET = flag("-q --quiet", "print only errors")
 TASK = together(flag("--no-wait", "print the task id and exit without waiting"), QUIET)
+DRY_RUN = flag("--dry-run", "show what it would end or destroy, and change nothing", newer=True)
 YES = flag("--yes", "skip confirmation")
 WATCH = flag("-w --watch", "refresh on every change; with --json, one object per line")
 AT_NODE = option("--node NODE", "send the request to this node (name or id)", dest="at_node")

@@ -12,7 +12,7 @@ from novacron.cli.calls import Call, quote_segment
 from novacron.cli.client import client_for
 from novacron.cli.client_errors import NodeBusyError, ResourceMissingError
 from novacron.cli.command import POLLED, Command, Group
-from novacron.cli.options import argument, option, section, together
+from novacron.cli.options import DRY_RUN, argument, option, section, together
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.people.users import GRANT, REVOKE
@@ -270,6 +270,7 @@ COMMANDS = [
             Call("PATCH /projects/{name}", _format_changed, _changes),
             _PROJECT,
             _SETTINGS,
+            DRY_RUN,
         ),
         Command(
             "rename - Rename an empty project",
@@ -282,6 +283,7 @@ COMMANDS = [
             ),
             _PROJECT,
             argument("NEW_NAME", "its new name", type=parse_project),
+            DRY_RUN,
         ),
         GRANT,
         REVOKE,
@@ -291,6 +293,7 @@ COMMANDS = [
             {"novacron project delete shop": ""},
             Call("DELETE /projects/{name}", _format_deleted),
             _PROJECT,
+            DRY_RUN,
         ),
         default="list",
         synonyms=True,

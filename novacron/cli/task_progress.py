@@ -6,7 +6,7 @@ import argparse
 import sys
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Self, cast
 
 from novacron.cli.client import NodeClient
 from novacron.cli.client_errors import (
@@ -14,6 +14,7 @@ from novacron.cli.client_errors import (
     NodeUnreachableError,
     OutcomeUnknownError,
 )
+from novacron.cli.dry_runs import ChangeWithheld, try_each
 from novacron.cli.follower import RetryingClient
 from novacron.cli.losses import losses_of
 from novacron.cli.output.failure import print_error
@@ -108,26 +109,17 @@ class TaskRunner:
         *summarize* formats a finished task's result line. With *several* (the command takes several
         names), a rejected request does not stop the others, and ``--json`` prints a list.
         """
-        tasks: list[responses.Task] = []
-        plans: dict[str, responses.Plan] = {}
-        refused = False
-        for start in starts:
-            try:
-                started = start(self.client)
-                tasks.append(started["task"])
-                if plan := started.get("plan"):
-                    plans[started["task"]["id"]] = plan
-                if cost := started.get("cost"):
-                    self.note_cost(cost)
-            except ApiError as error:
-                if not several:
-                    raise
-                print_error(error)
-                refused = True
+        started = try_each(starts, self._start) if several else [*map(self._start, starts)]
+        refused = len(started) < len(starts)
+        if self.client.is_dry_run and not starts:
+            raise ChangeWithheld([])
+        tasks = [one["task"] for one in started]
         try:
             for index, task in enumerate(tasks):
                 if not self._args.no_wait:
                     tasks[index] = self.wait_for(task)
+                if plan := started[index].get("plan"):
+                    tasks[index] = cast("responses.Task", {**tasks[index], "plan": plan})
                 self._print_task_result(tasks[index], summarize)
         except KeyboardInterrupt:
             self.progress.close()
@@ -135,10 +127,15 @@ class TaskRunner:
                 if task["state"] not in ENDED:
                     print(task_still_running_hint(task), file=sys.stderr)
             return exits.INTERRUPTED
-        shown = [{**one, "plan": plans[one["id"]]} if one["id"] in plans else one for one in tasks]
-        print_result(self._args, {"tasks": shown} if several else shown[0], ())
+        print_result(self._args, {"tasks": tasks} if several else tasks[0], ())
         failed = any(task["state"] in ENDED and not succeeded(task) for task in tasks)
         return EXIT_FAILED if failed or refused else 0
+
+    def _start(self, start: StartTask) -> responses.TaskStarted:
+        started = start(self.client)
+        if cost := started.get("cost"):
+            self.note_cost(cost)
+        return started
 
     def note_cost(self, text: str) -> None:
         """Say what space the work takes, on standard error: the output stays as scripts know it."""

@@ -13,7 +13,7 @@ from novacron.cli.client_errors import NodeBusyError
 from novacron.cli.cluster_wide import warn
 from novacron.cli.command import CONNECTED_NODE, Command
 from novacron.cli.current_project import Shorten, shortener
-from novacron.cli.options import TASK, argument, flag, option
+from novacron.cli.options import DRY_RUN, TASK, argument, flag, option
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.manual_pages import see_lines
 from novacron.cli.output.progress import format_size
@@ -144,6 +144,7 @@ COMMANDS = [
         argument("ID", "backup id", dest="backups", nargs="+"),
         target_option("--from"),
         TASK,
+        DRY_RUN,
         reach=CONNECTED_NODE,
     ),
 ]

@@ -70,8 +70,8 @@ def restore_backup(args: argparse.Namespace) -> int:
             "name one VM in place of --all" if args.all else "use --name NEW in place of --replace"
         )
         raise ArgumentError("--live restores one new VM", remedy=instead)
-    if not args.all and (args.skip_deleted or args.cluster_id or args.dry_run):
-        raise ArgumentError("--skip-deleted, --cluster and --dry-run need --all")
+    if not args.all and (args.skip_deleted or args.cluster_id):
+        raise ArgumentError("--skip-deleted and --cluster need --all")
     if args.replace and args.pool:
         raise ArgumentError("--replace keeps the VM's pools", remedy="leave out --pool")
 
@@ -165,7 +165,7 @@ COMMANDS = [
             type=_parse_cluster,
             dest="cluster_id",
         ),
-        flag("--dry-run", "with --all: show the plan, and change nothing"),
+        flag("--dry-run", "show the plan, and change nothing"),
         TASK,
     ),
     Command(

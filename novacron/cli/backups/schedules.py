@@ -13,7 +13,7 @@ from novacron.cli.calls import quote_segment
 from novacron.cli.client import NodeClient, client_for
 from novacron.cli.command import CONNECTED_NODE, Command
 from novacron.cli.current_project import shortener, typed_name
-from novacron.cli.options import Option, argument, flag, option
+from novacron.cli.options import DRY_RUN, Option, argument, flag, option
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
 from novacron.cli.stored import ArgumentError
@@ -223,6 +223,7 @@ COMMANDS = [
             newer=True,
         ),
         flag("--delete", "delete the schedule"),
+        DRY_RUN,
         reach=CONNECTED_NODE,
     )
 ]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 from novacron.cli.calls import Call, Columns, Start, quote_segment
 from novacron.cli.client import NodeClient
 from novacron.cli.command import CONNECTED_NODE, Command, Group
-from novacron.cli.options import TASK, Option, argument, option
+from novacron.cli.options import DRY_RUN, TASK, Option, argument, option
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError
@@ -133,6 +133,7 @@ COMMANDS = [
             {"novacron backup target remove vault": ""},
             Call("DELETE /backup-targets/{name}", _format_removed),
             _TARGET,
+            DRY_RUN,
         ),
         Command(
             "prune - Free unused space in a backup target",

@@ -11,7 +11,7 @@ from novacron.cli.client import client_for
 from novacron.cli.cluster import addresses, stop_guests
 from novacron.cli.cluster_wide import warn
 from novacron.cli.command import CONNECTED_NODE, Command, Group
-from novacron.cli.options import QUIET, TASK, argument, flag, option
+from novacron.cli.options import DRY_RUN, QUIET, TASK, argument, flag, option
 from novacron.cli.output.progress import format_estimate, format_size
 from novacron.cli.output.result import print_result, print_warning
 from novacron.cli.output.tables import cell, pairs, table
@@ -249,6 +249,7 @@ COMMANDS = [
             Call("DELETE /cluster/nodes/{node}", _format_removal),
             argument("NODE", "node name or id"),
             QUIET,
+            DRY_RUN,
         ),
         *addresses.NODE_COMMANDS,
         *stop_guests.COMMANDS,

@@ -7,10 +7,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from novacron.cli.calls import quote_segment, try_each
+from novacron.cli.calls import quote_segment
 from novacron.cli.client import NodeClient, ResourceMissingError, client_for
 from novacron.cli.cluster_wide import missing_notes, warn_missing_nodes
 from novacron.cli.command import Command, Group
+from novacron.cli.dry_runs import try_each
 from novacron.cli.options import QUIET, argument, flag
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import format_seconds

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from novacron.cli.calls import Call
 from novacron.cli.client import client_for
 from novacron.cli.command import CONNECTED_NODE, POLLED, Command
-from novacron.cli.options import argument, flag, option, section
+from novacron.cli.options import DRY_RUN, argument, flag, option, section
 from novacron.cli.output.result import print_result, prints_json
 from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.sites.arguments import parse_seconds, parse_site, parse_storage
@@ -314,6 +314,7 @@ COMMANDS = [
         _DIAL,
         option("--listen", "let it dial this cluster", action=argparse.BooleanOptionalAction),
         _GRANT_OPTIONS,
+        DRY_RUN,
         reach=CONNECTED_NODE,
     ),
     Command(
@@ -322,6 +323,7 @@ COMMANDS = [
         {"novacron site revoke dr": ""},
         Call("POST /sites/{site}/revoke", "revoked the pairing with site {site}"),
         SITE,
+        DRY_RUN,
         reach=CONNECTED_NODE,
     ),
 ]

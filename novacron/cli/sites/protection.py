@@ -14,10 +14,12 @@ from novacron.cli.calls import Call, quote_segment
 from novacron.cli.client import client_for
 from novacron.cli.cluster_wide import warn
 from novacron.cli.command import CONNECTED_NODE, Command
+from novacron.cli.dry_runs import is_agreed, plan_or_unknown
 from novacron.cli.follower import RetryingClient
-from novacron.cli.options import QUIET, Option, argument, flag, option, together
+from novacron.cli.options import DRY_RUN, QUIET, Option, argument, flag, option, together
+from novacron.cli.output.plans import plan_lines
 from novacron.cli.output.progress import format_seconds, format_size
-from novacron.cli.output.result import can_ask, confirmed, print_note, print_result
+from novacron.cli.output.result import print_note, print_result
 from novacron.cli.output.tables import cell, table
 from novacron.cli.sites.arguments import DAY, parse_every, parse_keep
 from novacron.cli.stored import ArgumentError
@@ -87,6 +89,7 @@ def _format_protected(response: responses.SiteProtected) -> str:
         f"protection {one['name']} {verb} {', '.join(response['covers']) or 'no VM'} to {one['site']} "
         f"every {_duration(one['every_seconds'])}, with a history of {keep}",
         *(f"warning: {text}" for text in response["warnings"]),
+        *plan_lines(response.get("plan") if response["dry_run"] else None),
     ]
     return "\n".join(map(cell, lines))
 
@@ -145,7 +148,8 @@ def _format_unprotected(args: argparse.Namespace, response: responses.SiteUnprot
             f"{'would stop' if is_dry else 'stopped'} copying {vms} to {response['site']}, "
             "which keeps each copy until its history has run out"
         )
-    return "\n".join(map(cell, lines or ["no VM's rounds end"]))
+    lines = lines or ["no VM's rounds end"]
+    return "\n".join([*map(cell, lines), *plan_lines(response.get("plan") if is_dry else None)])
 
 
 def _protection_row(one: responses.SiteProtection) -> list[object]:
@@ -276,13 +280,13 @@ def _format_rounds(args: argparse.Namespace, response: responses.SiteRoundList) 
 
 def _discard(args: argparse.Namespace) -> int:
     question = f"Delete the copy of {cell(args.source)} with all its rounds?"
-    if not args.yes and not (can_ask(args) and confirmed(question)):
+    query = f"?site={quote_segment(args.site)}" if args.site else ""
+    path = f"site-copies/{quote_segment(args.source)}{query}"
+    if not is_agreed(args, question, lambda: plan_or_unknown(client_for(args), "DELETE", path)):
         raise ArgumentError(
             f"the copy of {args.source} was not discarded",
             remedy="its rounds cannot be brought back; confirm with --yes",
         )
-    query = f"?site={quote_segment(args.site)}" if args.site else ""
-    path = f"site-copies/{quote_segment(args.source)}{query}"
     gone: responses.Deleted = client_for(args).delete(path)
     return print_result(args, gone, f"discarded the copy of {cell(gone['deleted'])}")
 
@@ -396,6 +400,7 @@ COMMANDS = [
         _COPY,
         flag("--yes", "do not ask"),
         QUIET,
+        DRY_RUN,
         reach=CONNECTED_NODE,
     ),
 ]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, cast
 from novacron.cli.calls import Start
 from novacron.cli.command import Command
 from novacron.cli.options import argument, flag, option, together
+from novacron.cli.output.plans import plan_lines
 from novacron.cli.output.tables import cell, table
 from novacron.cli.stored import ArgumentError, parse_duration
 from novacron.cli.times import format_time, parse_time
@@ -53,7 +54,10 @@ def _describe(args: argparse.Namespace, task: responses.Task) -> str:
     ]
     lines += [cell(f"{vm['name']}: {note}") for vm in result["vms"] for note in vm["notes"]]
     lines += map(cell, result["notes"])
-    return "\n".join([*lines, "dry run: nothing was changed"] if is_plan else lines)
+    if is_plan:
+        plan = cast("responses.Planned", task).get("plan")
+        lines += [*plan_lines(plan), "dry run: nothing was changed"]
+    return "\n".join(lines)
 
 
 def _state(vm: responses.SiteVmOutcome, task: responses.Task, is_plan: bool) -> str:

@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING
 from novacron.cli.calls import quote_segment
 from novacron.cli.client import client_for
 from novacron.cli.command import Command
+from novacron.cli.losses import losses_of
 from novacron.cli.options import YES, argument, flag
-from novacron.cli.output.result import can_ask, confirmed, print_note, print_result
+from novacron.cli.output.plans import merged, plan_lines
+from novacron.cli.output.result import can_ask, confirmed, is_silent, print_note, print_result
 from novacron.cli.output.tables import cell, table
 from novacron.errors import VmConflictError
 
@@ -37,10 +39,14 @@ def give_up_pool(args: argparse.Namespace) -> int:
     paths = [path, *(f"nodes/{quote_segment(node)}/{path}" for node in others)]
     # Every node agrees before the first one gives up.
     reports += [client.post(one, {"dry_run": True}) for one in paths[1:]]
-    losses = _format_losses(reports)
+    plan = merged(filter(None, (one.get("plan") for one in reports)))
+    beyond_table = [one for one in plan["effects"] if one["outcome"] != "destroys"]
+    losses = [_format_losses(reports), *plan_lines({**plan, "effects": beyond_table})]
     if args.dry_run:
         return print_result(args, {"nodes": reports}, losses)
     print_note(args, losses)
+    if not is_silent(args):
+        losses_of(args).note_shown(plan_lines(plan))
     sys.stdout.flush()
     if not args.yes:
         _confirm(args)

@@ -10,10 +10,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeGuard
 
-from novacron.cli.calls import Call, Columns, quote_segment, try_each
+from novacron.cli.calls import Call, Columns, quote_segment
 from novacron.cli.client import NodeClient, ResourceMissingError, client_for
 from novacron.cli.command import Command, Group
 from novacron.cli.current_project import Shorten, shortener
+from novacron.cli.dry_runs import try_each
 from novacron.cli.options import QUIET, TASK, argument, option
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.result import print_note, print_result

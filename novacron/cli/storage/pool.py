@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from novacron.cli.calls import Call
 from novacron.cli.client import client_for
 from novacron.cli.command import Command, Group
-from novacron.cli.options import argument, flag, one_of, option
+from novacron.cli.options import DRY_RUN, argument, flag, one_of, option
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.result import print_result, print_warning
 from novacron.cli.output.tables import cell, pairs, table
@@ -203,6 +203,7 @@ COMMANDS = [
             ),
             argument("POOL", "storage pool name"),
             flag("--force", "also if it is unreachable or in use; its VMs then cannot start"),
+            DRY_RUN,
         ),
         default="list",
     )

@@ -9,7 +9,7 @@ from novacron.cli.calls import Call, Start
 from novacron.cli.client import client_for
 from novacron.cli.command import Command, Group
 from novacron.cli.current_project import Shorten, shortener
-from novacron.cli.options import QUIET, argument
+from novacron.cli.options import DRY_RUN, QUIET, argument
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, table
 from novacron.cli.times import format_relative, format_time
@@ -67,6 +67,7 @@ COMMANDS = [
             Call("DELETE /replicas/{replica}", "deleted the replica of {replica}"),
             argument("VM", "name or id of the replicated VM", dest="replica"),
             QUIET,
+            DRY_RUN,
         ),
         default="list",
     )

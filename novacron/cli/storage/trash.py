@@ -10,7 +10,7 @@ from novacron.cli.client import NodeClient, client_for
 from novacron.cli.cluster_wide import missing_notes, warn_missing_nodes
 from novacron.cli.command import Command, Group
 from novacron.cli.current_project import shortener, typed_name
-from novacron.cli.options import TASK, argument, flag, option
+from novacron.cli.options import DRY_RUN, TASK, argument, flag, option
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.result import print_note, print_result
 from novacron.cli.output.tables import cell, table
@@ -133,6 +133,7 @@ COMMANDS = [
             ),
             argument("ENTRY", "trash entry id or id prefix"),
             option("--name NAME", "name for the restored VM or disk", type=parse_full_name),
+            DRY_RUN,
         ),
         Command(
             "purge - Delete trash entries permanently",
@@ -143,6 +144,7 @@ COMMANDS = [
             flag("--all", "purge every entry that `trash list` shows"),
             option("--vm VM", "the entries of the VM with this name or id"),
             TASK,
+            DRY_RUN,
         ),
         default="list",
     )

@@ -7,7 +7,7 @@ import os
 
 from novacron.cli.calls import quote_segment
 from novacron.cli.command import Command, Group
-from novacron.cli.options import TASK, argument, defaults, option
+from novacron.cli.options import DRY_RUN, TASK, argument, defaults, option
 from novacron.cli.output.tables import cell
 from novacron.cli.storage.upload import resolve_image
 from novacron.cli.task_progress import TaskRunner
@@ -48,6 +48,7 @@ COMMANDS = [
             _DRIVE,
             TASK,
             argument("FILE|IMAGE", "a local file or an imported image", dest="iso"),
+            DRY_RUN,
         ),
         Command(
             "eject - Eject an ISO",
@@ -58,6 +59,7 @@ COMMANDS = [
             _DRIVE,
             TASK,
             defaults(iso=None),
+            DRY_RUN,
         ),
     )
 ]

@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING, Any, cast
 
 from novacron.cli import sizes
 from novacron.cli.calls import Call, quote_segment
+from novacron.cli.client_errors import CannotPlanError
 from novacron.cli.command import Command
 from novacron.cli.current_project import beside
-from novacron.cli.options import QUIET, TASK, argument, flag, one_of, option, section
+from novacron.cli.dry_runs import plan_or_unknown
+from novacron.cli.options import DRY_RUN, QUIET, TASK, argument, flag, one_of, option, section
 from novacron.cli.output.tables import cell
 from novacron.cli.storage.upload import resolve_image
 from novacron.cli.stored import ArgumentError
@@ -37,6 +39,7 @@ from novacron.cli.vm.nic_options import (
 )
 from novacron.cli.vm.placement import show_placement
 from novacron.cli.vm.setting_options import given_settings, setting_options
+from novacron.units import MIB
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -107,21 +110,47 @@ def create_vm(args: argparse.Namespace) -> int:
     with TaskRunner(args) as runner:
         if nics and "network" not in nics[0]:
             nics[0]["network"] = default_network(runner.client, args.name, nics[0])
+        missing: list[str] = []
+
+        def image(given: str, kind: str) -> str | None:
+            try:
+                return resolve_image(runner, given, kind, args.pool, args.name)
+            except CannotPlanError:
+                missing.append(given)
+                return None
+
         for field in ("kernel", "initrd"):
             if given := getattr(args, field):
-                body[field] = resolve_image(runner, given, "boot", args.pool, args.name)
-        if isos := [
-            resolve_image(runner, given, "iso", args.pool, args.name) for given in args.iso or ()
-        ]:
+                body[field] = image(given, "boot")
+        if isos := [found for given in args.iso or () if (found := image(given, "iso"))]:
             body |= {"iso": isos[0], "extra_isos": isos[1:] or None}
         body = drop_unset(body)
         if args.disk == 0 and args.os == "windows":
             body["disk_bytes"] = None  # Left out, it would get Windows' default.
         if args.dry_run:
-            return show_placement(args, runner.client.post("vms/plan", body))
+            return _show_dry_run(runner, args, body, missing)
         return runner.run(
             [lambda client: client.post("vms", body)], partial(_format_created, runner)
         )
+
+
+def _show_dry_run(
+    runner: TaskRunner, args: argparse.Namespace, body: dict[str, Any], missing: list[str]
+) -> int:
+    """The *missing* files would be uploaded first, so the VM is planned without them."""
+    if missing:
+        # These may refer to a missing file.
+        needless = {"boot_order"} if "kernel" in body else {"boot_order", "initrd", "append"}
+        body = {field: one for field, one in body.items() if field not in needless}
+        if not any(map(body.get, ("image", "kernel", "iso", "disk_bytes"))):
+            body["disk_bytes"] = MIB  # A VM needs something to boot from.
+    runner.progress.close()
+    placement: responses.Placement = runner.client.post("vms/plan", body)
+    if placement["node"] is None:
+        return show_placement(args, placement)
+    plan = plan_or_unknown(runner.client, "POST", "vms", body)
+    plan["unknown"] += [f"{file} is not checked: a dry run uploads no file" for file in missing]
+    return show_placement(args, placement, plan)
 
 
 def _catalog_name_for(vm_name: str, image: str) -> str:
@@ -339,6 +368,7 @@ COMMANDS = [
         section("placement, from the next migration", setting_options("placement")),
         _POLICY,
         QUIET,
+        DRY_RUN,
     ),
     Command(
         "rename - Rename a VM",
@@ -351,6 +381,7 @@ COMMANDS = [
         argument("OLD", "current VM name", dest="name"),
         argument("NEW", "new name", type=parse_full_name),
         QUIET,
+        DRY_RUN,
     ),
     Command(
         "release-name - Release the name of a VM whose node is lost",

@@ -9,7 +9,7 @@ from novacron.cli import sizes
 from novacron.cli.calls import Start, quote_segment
 from novacron.cli.client import NodeClient, NodeRefusedError
 from novacron.cli.command import Command, Group
-from novacron.cli.options import TASK, argument, option, together
+from novacron.cli.options import DRY_RUN, TASK, argument, option, together
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError
@@ -113,6 +113,7 @@ COMMANDS = [
             argument("SIZE", f"disk size: 100G; {sizes.HELP}", type=sizes.parse_disk_size),
             option("--pool POOL", "storage pool (default: the VM's pool)"),
             choice_option("--bus", BUSES, "sata needs a stopped VM (default: like the first disk)"),
+            DRY_RUN,
         ),
         Command(
             "resize - Grow a disk",
@@ -125,6 +126,7 @@ COMMANDS = [
             _DISK,
             TASK,
             argument("SIZE", "new disk size (40G) or increase (+10G)", type=_parse_resize),
+            DRY_RUN,
         ),
         Command(
             "move - Move a disk to another pool",
@@ -139,6 +141,7 @@ COMMANDS = [
             _DISK,
             TASK,
             option("--pool POOL", "destination storage pool", required=True),
+            DRY_RUN,
         ),
         Command(
             "limit - Limit a disk's IOPS and bandwidth",
@@ -154,6 +157,7 @@ COMMANDS = [
             TASK,
             option("--iops N", "requests per second", type=int),
             option("--bandwidth SIZE", "bytes per second: 100M", type=parse_bandwidth),
+            DRY_RUN,
         ),
         Command(
             "remove - Remove a disk from a VM",
@@ -163,6 +167,7 @@ COMMANDS = [
                 "DELETE /vms/{name}/disks/{disk}", "removed disk {disk} from {subject}", notes=True
             ),
             _DISK,
+            DRY_RUN,
         ),
     )
 ]

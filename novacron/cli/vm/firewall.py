@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from novacron.cli.calls import quote_segment
 from novacron.cli.client import client_for
 from novacron.cli.command import Command
-from novacron.cli.options import QUIET, argument, one_of, option
+from novacron.cli.options import DRY_RUN, QUIET, argument, one_of, option
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
 from novacron.cli.vm.arguments import VM, drop_unset, parse_integer
@@ -230,5 +230,6 @@ COMMANDS = [
             type=str.lower,
         ),
         QUIET,
+        DRY_RUN,
     )
 ]

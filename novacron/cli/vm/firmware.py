@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, cast
 
 from novacron.cli.calls import Start
 from novacron.cli.command import Command
-from novacron.cli.options import Option, flag, one_of, option
+from novacron.cli.options import DRY_RUN, Option, flag, one_of, option
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError
 from novacron.cli.vm.arguments import VM
@@ -64,5 +64,6 @@ COMMANDS = [
             "add the certificates that the host's firmware package has and the VM lacks",
             default=None,
         ),
+        DRY_RUN,
     )
 ]

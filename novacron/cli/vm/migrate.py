@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING, Any, cast
 from novacron.cli.calls import quote_segment
 from novacron.cli.client import NodeClient, client_for
 from novacron.cli.command import Command
+from novacron.cli.dry_runs import plan_or_unknown, print_refusals
 from novacron.cli.dwcp.transfer_arguments import parse_rate
 from novacron.cli.options import TASK, flag, option
+from novacron.cli.output.plans import plan_lines
 from novacron.cli.output.progress import format_estimate, format_seconds, format_size
 from novacron.cli.output.result import print_note, print_result, prints_json
 from novacron.cli.output.tables import cell
@@ -119,12 +121,21 @@ def _format_migration_deadline_result(promise: responses.MigrationPromise) -> st
 
 def _plan_migrations_dry_run(args: argparse.Namespace, path: str, body: dict[str, Any]) -> int:
     client = client_for(args)
-    plans: list[responses.MovePlan] = [
-        client.post(f"vms/{quote_segment(name)}/{path}/plan", body | _deadline_field(args))
-        for name in args.names
-    ]
-    print_result(args, {"plans": plans}, map(_format_migration_plan, plans), despite_quiet=True)
-    return 0 if prints_json(args) or all(plan["fits"] for plan in plans) else EXIT_FAILED
+    moves: list[tuple[responses.MovePlan, responses.Plan]] = []
+    for name in args.names:
+        route, request = f"vms/{quote_segment(name)}/{path}", body | _deadline_field(args)
+        move: responses.MovePlan = client.post(f"{route}/plan", request)
+        moves.append((move, plan_or_unknown(client, "POST", route, request)))
+    print_result(
+        args,
+        {"plans": [{**move, "plan": plan} for move, plan in moves]},
+        ("\n  ".join([_format_migration_plan(move), *plan_lines(plan)]) for move, plan in moves),
+        despite_quiet=True,
+    )
+    # The checks of one that does not fit have said why.
+    is_refused = print_refusals(plan for move, plan in moves if move["fits"])
+    fits = not is_refused and all(move["fits"] for move, _ in moves)
+    return 0 if prints_json(args) or fits else EXIT_FAILED
 
 
 def _format_migration_plan(plan: responses.MovePlan) -> str:

@@ -9,7 +9,7 @@ from novacron.cli.calls import quote_segment
 from novacron.cli.client import NodeClient, client_for
 from novacron.cli.command import Command, Group
 from novacron.cli.current_project import project_option, shortener
-from novacron.cli.options import QUIET, TASK, argument, option, together
+from novacron.cli.options import DRY_RUN, QUIET, TASK, argument, option, together
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
 from novacron.cli.stored import ArgumentError
@@ -204,6 +204,7 @@ COMMANDS = [
             NIC_OPTIONS,
             choice_option("--model", MODELS, "NIC model (default: like the first NIC)"),
             TASK,
+            DRY_RUN,
         ),
         Command(
             "edit - Change a NIC's limits, trunk or addresses",
@@ -225,6 +226,7 @@ COMMANDS = [
             option("--ip ADDRESS", "new IPv4 or IPv6 address; repeatable", action="append"),
             option("--mac", "new MAC address", type=parse_mac),
             QUIET,
+            DRY_RUN,
         ),
         Command(
             "remove - Remove a NIC from a VM",
@@ -236,6 +238,7 @@ COMMANDS = [
             remove_nic,
             _NIC,
             TASK,
+            DRY_RUN,
         ),
     )
 ]

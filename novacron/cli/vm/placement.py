@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING
 from novacron.cli.calls import quote_segment
 from novacron.cli.client import client_for
 from novacron.cli.command import Command
+from novacron.cli.dry_runs import plan_or_unknown, print_refusals
 from novacron.cli.options import TASK, flag
+from novacron.cli.output.plans import plan_lines
 from novacron.cli.output.progress import format_seconds, format_size
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
@@ -26,21 +28,33 @@ def migrate_vm_to_best_node(args: argparse.Namespace) -> int:
     path = f"vms/{quote_segment(args.name)}"
     client = client_for(args)
     placement: responses.Placement = client.get(f"{path}/place")
-    if args.dry_run or placement["node"] is None:
+    if placement["node"] is None:
         return show_placement(args, placement)
     vm: responses.Vm = client.get(path)
     if placement["node"] == vm["node"]:
+        if args.dry_run:
+            return show_placement(args, placement)
         stays = f"{cell(placement['vm'])} stays on {cell(placement['node'])}"
         return print_result(args, placement, f"{stays}: {deciding_reason(placement)}")
     body = {"to": placement["candidates"][0]["node_id"]}
+    if args.dry_run:
+        plan = plan_or_unknown(client, "POST", f"{path}/migrate", body)
+        return show_placement(args, placement, plan)
     with TaskRunner(args) as runner:
         return runner.run([lambda client: client.post(f"{path}/migrate", body)], format_migration)
 
 
-def show_placement(args: argparse.Namespace, placement: responses.Placement) -> int:
-    """Print a placement decision; return a failure status if no node is suitable."""
-    print_result(args, placement, lambda: format_node_ranking(placement), despite_quiet=True)
-    return 0 if placement["node"] else EXIT_FAILED
+def show_placement(
+    args: argparse.Namespace, placement: responses.Placement, plan: responses.Plan | None = None
+) -> int:
+    """Print a placement decision and the *plan* for it; fail if no node is suitable."""
+    print_result(
+        args,
+        placement if plan is None else {**placement, "plan": plan},
+        lambda: [format_node_ranking(placement), *plan_lines(plan)],
+        despite_quiet=True,
+    )
+    return print_refusals([plan] if plan else []) if placement["node"] else EXIT_FAILED
 
 
 def format_node_ranking(placement: responses.Placement) -> str:

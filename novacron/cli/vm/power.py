@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from novacron.cli.calls import Call, Start
 from novacron.cli.command import Command
-from novacron.cli.options import QUIET, TASK, flag, option
+from novacron.cli.options import DRY_RUN, QUIET, TASK, flag, option
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import parse_duration
 from novacron.cli.vm.arguments import VMS, drop_unset
@@ -33,6 +33,7 @@ COMMANDS = [
         {"novacron vm start web db": ""},
         Start("POST /vms/{names}/start", "{subject} is running", notes=True),
         VMS,
+        DRY_RUN,
     ),
     Command(
         "stop - Stop VMs",
@@ -52,6 +53,7 @@ COMMANDS = [
             "guest shutdown timeout: 90s, 5m (default: 60s)",
             type=parse_duration,
         ),
+        DRY_RUN,
     ),
     Command(
         "restart - Restart VMs",
@@ -66,6 +68,7 @@ COMMANDS = [
         VMS,
         TASK,
         _FORCE,
+        DRY_RUN,
     ),
     Command(
         "delete - Delete VMs permanently",
@@ -76,6 +79,7 @@ COMMANDS = [
         TASK,
         flag("-f --force", "delete even a running VM"),
         flag("--trash", "keep the disks in the trash", newer=True),
+        DRY_RUN,
     ),
     Command(
         "pause - Pause VMs",
@@ -84,6 +88,7 @@ COMMANDS = [
         Call("POST /vms/{names}/pause", _format_state, collect="vms"),
         VMS,
         QUIET,
+        DRY_RUN,
     ),
     Command(
         "resume - Resume paused VMs",
@@ -92,5 +97,6 @@ COMMANDS = [
         Call("POST /vms/{names}/resume", _format_state, collect="vms"),
         VMS,
         QUIET,
+        DRY_RUN,
     ),
 ]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, cast
 
 from novacron.cli.calls import Start
 from novacron.cli.command import Command
-from novacron.cli.options import flag, one_of, option
+from novacron.cli.options import DRY_RUN, flag, one_of, option
 from novacron.cli.output.tables import cell
 from novacron.cli.task_progress import with_notes
 from novacron.cli.times import format_time
@@ -50,5 +50,6 @@ COMMANDS = [
             flag("--no-start", "do not start the VM"),
             flag("--forget", "only remove the VM from `vm list`; keep its files"),
         ),
+        DRY_RUN,
     )
 ]

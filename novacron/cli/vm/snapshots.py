@@ -5,12 +5,13 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from novacron.cli.calls import Start
+from novacron.cli.calls import Start, quote_segment
 from novacron.cli.client import NodeRefusedError, client_for
 from novacron.cli.command import Command
-from novacron.cli.options import TASK, YES, argument, flag, option
+from novacron.cli.dry_runs import is_agreed, plan_or_unknown
+from novacron.cli.options import DRY_RUN, TASK, YES, argument, flag, option
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.result import can_ask, confirmed, print_result
+from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
 from novacron.cli.stored import ArgumentError
 from novacron.cli.times import format_time
@@ -33,7 +34,8 @@ def _confirm_discard(args: argparse.Namespace) -> None:
         f"Restore {cell(args.name)} to {cell(args.snapshot)}, and permanently delete its present "
         "state, with any disks that were added since?"
     )
-    if not args.yes and not (can_ask(args) and confirmed(question)):
+    path, body = f"vms/{quote_segment(args.name)}/revert", {"snapshot": args.snapshot}
+    if not is_agreed(args, question, lambda: plan_or_unknown(client_for(args), "POST", path, body)):
         raise ArgumentError(
             f"{args.name} was not restored",
             remedy="a discarded state cannot be brought back; confirm with --yes",
@@ -74,6 +76,7 @@ COMMANDS = [
             "--no-memory",
             "snapshot the disks only; faster and smaller, but only crash-consistent if no guest agent runs",
         ),
+        DRY_RUN,
     ),
     Command(
         "restore - Restore a VM to a snapshot",
@@ -91,6 +94,7 @@ COMMANDS = [
         ),
         YES,
         TASK,
+        DRY_RUN,
     ),
     Command(
         "snapshots - List or delete a VM's snapshots",
@@ -103,6 +107,7 @@ COMMANDS = [
         VM,
         option("--delete SNAPSHOT", "delete this snapshot"),
         TASK,
+        DRY_RUN,
         watch="vm",
     ),
 ]

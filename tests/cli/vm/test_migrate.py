@@ -11,6 +11,7 @@ from novacron.cli.vm.migrate import format_migration
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
 from tests.cli.node.test_status import at
+from tests.cli.test_losses import effect, plan_of
 from tests.cli.vm.stand_in import task_view
 
 Run = Callable[..., tuple[int, str, str]]
@@ -51,6 +52,8 @@ def test_a_plan_says_what_there_is_and_what_to_expect(
     run: Run, node: DataDirectory, rest: Answers
 ) -> None:
     rest.by_path[PLAN] = (200, plan())
+    losses = plan_of(effect("web", "ends", "replica", "loses its replica"))
+    rest.by_path["/api/v1/plans/vms/web/migrate"] = (200, losses)
     command = ("vm", "migrate", "web", "--to", "node-b", "--dry-run", *at(node))
     status, out, err = run(*command)
     assert (status, err) == (0, "")
@@ -59,8 +62,9 @@ def test_a_plan_says_what_there_is_and_what_to_expect(
         "  memory     1 GiB of 4 GiB",
         "  to send    2.0 GiB of disks, 700 MiB of memory",
         "  link       110 MiB/s; the guest writes 12.0 MiB/s to its memory",
+        "  web loses its replica",
     ]
-    assert json.loads(run(*command, "--json")[1]) == {"plans": [plan()]}
+    assert json.loads(run(*command, "--json")[1]) == {"plans": [plan() | {"plan": losses}]}
 
 
 def test_a_plan_explains_a_pause_for_the_whole_transfer(

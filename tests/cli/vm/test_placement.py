@@ -10,6 +10,7 @@ import pytest
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
 from tests.cli.node.test_status import at
+from tests.cli.test_losses import effect, plan_of
 from tests.cli.vm.stand_in import TASK, ends, vm_view
 
 Run = Callable[..., tuple[int, str, str]]
@@ -42,6 +43,9 @@ def test_a_dry_run_shows_all_nodes_and_what_decided(
         candidate("node-d", 0.25, distance=1e6, fullness=3.0, fetching=0.0),
     )
     rest.by_path[f"{VMS}/db/place"] = (200, placement(*candidates, by="distance"))
+    rest.by_path[f"{VMS}/db"] = (200, vm_view("db", node="node-b"))
+    loss = effect("db", "ends", "near", "loses its place near web")
+    rest.by_path["/api/v1/plans/vms/db/migrate"] = (200, plan_of(loss))
     status, out, _ = run("vm", "place", "db", "--dry-run", *at(node))
     assert status == 0
     assert [line.rstrip() for line in out.splitlines()] == [
@@ -52,6 +56,7 @@ def test_a_dry_run_shows_all_nodes_and_what_decided(
         "node-c  -     -          -         it is cordoned: new disks",
         "",
         "the best node for db is node-a: that node is closer to the related VMs than node-b",
+        loss["text"],
     ]
 
 
@@ -72,7 +77,8 @@ def test_what_decided_is_said_in_words(
     line = "vm create db --image i --near web --away-from mail --where rack=2 --network-rate 1M"
     _, out, _ = run(*line.split(), "--dry-run", *at(node))
     assert says in out
-    [(_, body)] = rest.posted
+    [(_, body), planned] = rest.posted
+    assert planned == ("/api/v1/plans/vms", body)
     given = {"near": ["web"], "away_from": ["mail"], "where": {"rack": "2"}}
     assert body.items() >= (given | {"network_bps": 8_000_000}).items()
 
