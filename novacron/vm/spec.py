@@ -502,6 +502,10 @@ class Vm(VmSpec):
     ancestors: Annotated[dict[str, float], Since(FIRST_SPEC_VERSION)] = {}  # noqa: RUF012
     """The ids of the VMs that it was restored or imported from, each with the time up to which
     that VM's backups are also its own. An ancestor may live on, as production does in a drill."""
+    copied_from: Annotated[str, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = ""
+    """The id of the last ancestor that still existed when a VM was restored from it."""
+    former_after: Annotated[dict[VmId, str], Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = {}  # noqa: RUF012
+    """The names by id of the deleted VMs that were in ``after``, and return there if they come back."""
     managed_by: Annotated[dict[str, str], Since(6, "a named apply file"), OMITTED_IF_EMPTY] = {}  # noqa: RUF012
     """By the id of the VM, a disk or a NIC: the name of the apply file that created it, and may
     prune it. No part of the spec, so that no clone or import has it."""

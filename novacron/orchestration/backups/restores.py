@@ -19,7 +19,10 @@ from novacron.orchestration.host.costs import (
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.nodes.vm_history.core import ancestors_of
-from novacron.orchestration.nodes.vm_history.restore_notes import Restore, notes_on_restore
+from novacron.orchestration.nodes.vm_history.returns import held_back, with_origin
+from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.relations import renamed
+from novacron.orchestration.storage.returning_vms import ReturningVm, notes_on_shared_ports
 from novacron.orchestration.storage.archive_imports import Adapt, VmImports
 from novacron.parsing.project_names import (
     SEPARATOR,
@@ -39,7 +42,7 @@ from novacron.vm.backups.index import Index
 from novacron.vm.backups.manifest import Lineage
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.errors import VmConflictError
-from novacron.vm.spec import Nic
+from novacron.vm.spec import NO_VM_ID, Nic, Vm
 from novacron.vm.storage.pool import LOCAL, Pool
 from novacron.vm.storage.pools import Pools
 
@@ -155,13 +158,19 @@ class BackupRestores:
         if request.live:
             await self._live.defer_disks(task, arguments.id, name, request, reader)
 
-        async def unpack(adapt: Adapt) -> UnpackedVm:
-            planned = dict(changes or ())
-            return await reader.unpack(
-                self._pools, pool, arguments.id, lambda vm: adapt(vm.model_copy(update=planned))
-            )
+        original = reader.manifest.vm
+        # The plan of `restore --all` has judged its VMs together.
+        returning = None if changes else await self.preview(original, name)
 
-        notes = [] if changes else self._notes(request, index, reader)
+        def restored(vm: Vm) -> Vm:
+            if returning is None:
+                return vm.model_copy(update=dict(changes or ()))
+            return held_back(with_origin(vm, original, returning.origin), returning.origin)[0]
+
+        async def unpack(adapt: Adapt) -> UnpackedVm:
+            return await reader.unpack(self._pools, pool, arguments.id, lambda vm: adapt(restored(vm)))
+
+        notes = self._notes(request, index, reader) + returning.notes if returning else []
         origin: responses.VmOrigin = {"backup": backup_view(request.target, reader.backup)}
         if notes:
             origin["warning"] = "; ".join(notes)
@@ -169,6 +178,19 @@ class BackupRestores:
         await self._imports.create_vm(
             task, arguments.id, chosen, pool, unpack, origin, project=request.project
         )
+
+    async def preview(self, original: Vm, name: str) -> ReturningVm:
+        """Return the settings that a backup of *original* would give the VM *name*; change nothing.
+
+        The VM has no id yet, and the original's files.
+        """
+        history = await self._hooks.vm_history.use()
+        origin = await history.origin_of(original)
+        vm, notes = held_back(renamed(original, name).model_copy(update={"id": NO_VM_ID}), origin)
+        if not origin.doubt:
+            notes += notes_on_shared_ports(vm, self._inventory.vms.values())
+        notes += history.notes_on_restore(original, origin, name)
+        return ReturningVm(vm, origin, notes, await Reservations(self._hooks).notes_on_taken(vm))
 
     def _notes(self, request: RestoreBackup, index: Index, reader: BackupReader) -> list[str]:
         notes = reader.doubts + [
@@ -191,9 +213,7 @@ class BackupRestores:
             notes.append(
                 f"several VMs had the name {vm.name}, and this is the one with the id {vm.id[:8]}; `novacron backup list {vm.name}` shows the backups of all"
             )
-        restore = Restore(self._library.census(), vm, _new_name(request, vm.name))
-        local = self._inventory.vms
-        return notes + notes_on_restore(self._library.cluster, self._hooks, local, restore)
+        return notes
 
 
 def _new_name(request: RestoreBackup, former: str) -> str:

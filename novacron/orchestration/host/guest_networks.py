@@ -78,6 +78,12 @@ class Reservations:
             return vm
         return await (await self._hook.use()).adopt(vm, exactly=exactly)
 
+    async def notes_on_taken(self, vm: Vm) -> list[str]:
+        """Name what :meth:`adopt` would have to replace or drop, without reserving anything."""
+        if all(nic.kind == "user" for nic in vm.nics):
+            return []
+        return await (await self._hook.use()).notes_on_taken(vm)
+
     async def release_deleted(self, vm: Vm) -> None:
         if networks_of(vm):
             # The VM is gone already. A restored component releases what no VM holds.

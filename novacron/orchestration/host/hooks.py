@@ -162,6 +162,32 @@ class ClusterVmNames(Protocol):
         """Update the cluster's claim on *name* after a local reservation has ended."""
 
 
+class Origin(Record):
+    """What became of the VM that a backup or a trash entry is of."""
+
+    doubt: str = ""
+    """Why it may still exist; empty if it was deleted."""
+    exists: bool = False
+    """Whether it, or a VM that has taken its place, is known to exist."""
+    predecessors: tuple[str, ...] = ()
+    """The ids of the deleted VMs that came back in its place before."""
+
+
+class VmHistory(Protocol):
+    """For a VM that comes back. Only ``follow_to`` changes anything."""
+
+    async def origin_of(self, original: Vm, *, is_leftover: bool = False) -> Origin:
+        """*is_leftover*: it was not deleted here, so a node that is down may have it."""
+
+    def notes_on_restore(
+        self, original: Vm, origin: Origin, name: str, *, keeps_identity: bool = False
+    ) -> list[str]:
+        """Name the schedules, protections and firewall rules that will leave the VM *name* out."""
+
+    async def follow_to(self, vm: Vm) -> None:
+        """Make this node's VMs name the saved *vm* in place of the deleted VM that it replaces."""
+
+
 class PeerRelease(Record):
     """What the release of another node can do for this node's VMs."""
 
@@ -193,6 +219,8 @@ class NicClaims(Protocol):
     def editing(self, before: Vm, after: Vm) -> AbstractAsyncContextManager[Vm]: ...
 
     async def adopt(self, vm: Vm, *, exactly: bool = False) -> Vm: ...
+
+    async def notes_on_taken(self, vm: Vm) -> list[str]: ...
 
     async def release_deleted(self, vm: Vm) -> None: ...
 
@@ -376,6 +404,7 @@ class Hooks:
         self.before_task: Hook[Callable[[Task], Awaitable[None]]] = Hook()
         # nodes
         self.vm_names: Hook[ClusterVmNames] = Hook()
+        self.vm_history: Hook[VmHistory] = Hook()
         self.peer_releases: Hook[Callable[[], Sequence[PeerRelease]]] = Hook()
         # guest_networks
         self.nic_claims: Hook[NicClaims] = Hook()

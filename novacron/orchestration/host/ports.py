@@ -26,7 +26,7 @@ async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) ->
     for index, port in enumerate(requested):
         if any(_ports_conflict(port, other) for other in requested[:index]):
             raise VmInvalidError(
-                f"cannot publish {_format_port(port)} for {vm.name}",
+                f"cannot publish {format_port(port)} for {vm.name}",
                 why="the host port is listed twice",
                 remedy="map each host port to only one guest port",
             )
@@ -36,7 +36,7 @@ async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) ->
             ):
                 user = name_for(vm.name, other.name, "VM")
                 raise VmConflictError(
-                    f"cannot publish {_format_port(port)} for {vm.name}",
+                    f"cannot publish {format_port(port)} for {vm.name}",
                     why=f"the port is in use by {user}",
                     remedy="choose another port"
                     + (f", or stop {user}" if user == other.name else ""),
@@ -45,12 +45,20 @@ async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) ->
             await trio.to_thread.run_sync(_check_port_bindable, vm.name, port)
 
 
+def other_publisher(port: Publish, others: Iterable[Vm]) -> Vm | None:
+    """Return one of *others* that could not run beside a VM which publishes *port* on this host."""
+    return next(
+        (vm for vm in others if any(_ports_conflict(port, one) for one in vm.published_ports())),
+        None,
+    )
+
+
 def check_forwarding(vm: Vm, qemu_error: str) -> None:
     """Raise VmConflictError if QEMU failed because its user may not bind a privileged port."""
     low = [port for port in vm.published_ports() if port.host_port < 1024]
     if low and "host forwarding rule" in qemu_error:
         raise VmConflictError(
-            f"cannot publish {_format_port(low[0])} for {vm.name}",
+            f"cannot publish {format_port(low[0])} for {vm.name}",
             why="the user that QEMU runs as may not bind ports below 1024",
             remedy=f"choose a port of 1024 or higher, or allow lower ports for all users of this host: sysctl net.ipv4.ip_unprivileged_port_start={low[0].host_port}",
         )
@@ -63,7 +71,7 @@ def _ports_conflict(one: Publish, other: Publish) -> bool:
     )
 
 
-def _format_port(port: Publish) -> str:
+def format_port(port: Publish) -> str:
     return join_address(port.host_address, port.host_port) + (
         "/udp" if port.protocol == "udp" else ""
     )
@@ -77,7 +85,7 @@ def _check_port_bindable(name: str, port: Publish) -> None:
             trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             trial.bind((port.host_address, port.host_port))
     except OSError as exc:
-        what = f"cannot publish {_format_port(port)} for {name}"
+        what = f"cannot publish {format_port(port)} for {name}"
         if exc.errno == errno.EADDRINUSE:
             by = ", ".join(
                 f"pid {one.pid} ({one.name})" for one in find_port_owners(port.host_port, Host())

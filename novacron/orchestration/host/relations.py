@@ -15,6 +15,8 @@ from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import NO_VM_ID, Vm
 
 _SETTINGS = ("after", "near", "away_from")
+UNMATCHED = "gone-"
+"""Precedes the id of a firewall rule's peer that an import did not find in its project."""
 
 
 def with_current_names(vm: Vm, names: Mapping[VmId, str]) -> Vm:
@@ -74,4 +76,31 @@ def without_dependency(vm: Vm, deleted_id: str) -> Vm:
     ``near`` and ``away_from`` retain the name: a VM that replaces db must still avoid db-2.
     """
     after = tuple(name for name in vm.after if vm.related_ids.get(name) != deleted_id)
-    return vm if after == vm.after else vm.model_copy(update={"after": after})
+    if after == vm.after:
+        return vm
+    former = {vm.related_ids[name]: name for name in vm.after if name not in after}
+    return vm.model_copy(update={"after": after, "former_after": vm.former_after | former})
+
+
+def named_ids(vm: Vm) -> set[str]:
+    """Return the ids of the VMs, also deleted ones, in the start order, affinities and firewall."""
+    rules = vm.firewall.rules if vm.firewall else ()
+    peers = (rule.peer_vm.removeprefix(UNMATCHED) for rule in rules if rule.peer_vm)
+    return {*vm.related_ids.values(), *vm.former_after, *peers}
+
+
+def with_replacement(vm: Vm, deleted_id: str, id: VmId, name: str) -> Vm:
+    """Return *vm* with the VM *id*, called *name*, wherever its settings had the deleted VM."""
+    replaced = {old for old, one in vm.related_ids.items() if one == deleted_id}
+    settings = {
+        setting: [name if one in replaced else one for one in getattr(vm, setting)]
+        for setting in _SETTINGS
+    }
+    if deleted_id in vm.former_after:
+        settings["after"].append(name)
+    related = {old: one for old, one in vm.related_ids.items() if old not in replaced}
+    former = {one: old for one, old in vm.former_after.items() if one != deleted_id}
+    changes = {setting: tuple(dict.fromkeys(names)) for setting, names in settings.items()}
+    return vm.model_copy(
+        update={**changes, "related_ids": related | {name: id}, "former_after": former}
+    )

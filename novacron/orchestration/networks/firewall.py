@@ -28,12 +28,12 @@ from novacron.orchestration.networks.firewall_view import firewall_view
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.ledger import NicLedger
 from novacron.orchestration.networks.nic_index import NicIndex
-from novacron.orchestration.networks.peer_census import PeerCensus
 from novacron.orchestration.networks.port_settings import PortSettings
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.nodes.vm_history.core import Census
+from novacron.orchestration.nodes.vm_history.kin import Kin
 from novacron.parsing.project_names import full_name, project_of
 from novacron.tasks import conditions
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
@@ -80,8 +80,8 @@ class Firewalls:
         return NicIndex(self._topology)
 
     @cached_property
-    def _census(self) -> PeerCensus:
-        return PeerCensus(self._topology.cluster, self._inventory)
+    def _kin(self) -> Kin:
+        return Kin(self._topology.cluster, self._inventory, self._own)
 
     async def read(
         self, request: OfVm, shows_vm: Callable[[str], bool] = bool
@@ -273,7 +273,7 @@ class Firewalls:
         # A census visits the VMs that sites copy, so only a peer that matches nothing is worth one.
         census = Census({}, {})
         if not peers <= names.keys():
-            census = self._census.take(self._own, peers)
+            census = self._kin.census(peers)
         names, notes = name_peers(vm, census, names, shows_vm)
         in_force = NicLedger(topology).in_force(nics)
         reservations = {mac: nic for mac, nic in in_force.items() if nic.vm_id not in hidden}

@@ -122,6 +122,25 @@ class NicLedger:
                 return record
         return None
 
+    def notes_on_taken(self, vm: Vm) -> list[str]:
+        """Name the MACs, addresses and ports of *vm* that other VMs have, according to the replica."""
+        taken: list[tuple[str, NicRecord | None]] = []
+        for nic in (one for one in vm.nics if one.kind != "user"):
+            taken.append((f"MAC address {nic.mac}", self._topology.nics.get(nic.mac.lower())))
+            taken += [
+                (f"address {one}", self.holder(address_key(nic.network, one), one))
+                for one in addresses_of(nic)
+            ]
+            taken += [
+                (f"port {port_label(port)}", self.holder(port_key(port), port.host_address))
+                for port in nic.publish
+            ]
+        return [
+            f"{what} is in use by {name_for(vm.name, holder.vm_name, 'VM')}, so {vm.name} does not get it"
+            for what, holder in taken
+            if holder is not None and holder.vm_id != vm.id
+        ]
+
     def in_force(self, records: Mapping[str, NicRecord] | None = None) -> dict[str, NicRecord]:
         """Return *records*, or all by MAC, without the addresses and ports that others claim.
 

@@ -220,6 +220,11 @@ class NicReservations:
         async with self._reserving(vm, drafts) as reserved:
             return reserved
 
+    async def notes_on_taken(self, vm: Vm) -> list[str]:
+        with trio.move_on_after(LOAD_SECONDS):
+            await self._topology.cluster.load()
+        return self.ledger.notes_on_taken(vm)
+
     @contextlib.asynccontextmanager
     async def editing(self, before: Vm, after: Vm) -> AsyncIterator[Vm]:
         """Reserve the ports that an edit adds while the block saves it; then release the rest."""

@@ -17,6 +17,7 @@ from novacron.orchestration.host.costs import (
 )
 from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.storage.project_moves import (
     has_peer_vms,
     moved_into,
@@ -25,7 +26,7 @@ from novacron.orchestration.storage.project_moves import (
 )
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
-from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
+from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import, notes_on_macs
 from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
 from novacron.orchestration.vms.views import summary
 from novacron.parsing.project_names import (
@@ -119,8 +120,9 @@ class RemoveImport(UndoStep):
 
 
 class VmImports:
-    def __init__(self, host: Host, names: ImageNames, reservations: Reservations) -> None:
-        self._reservations = reservations
+    def __init__(self, host: Host, names: ImageNames, hooks: Hooks) -> None:
+        self._reservations = Reservations(hooks)
+        self._history = hooks.vm_history
         self._inventory = host.inventory
         self._pools = host.pools
         self._power = host.power
@@ -274,6 +276,7 @@ class VmImports:
             await driver_for(self._pools, duplicate.pool).delete_image(duplicate.id)
         images = {**self._inventory.images, **{image.id: image for image in new_images}}
         notes += notes_on_protection(vm, images, self._pools.all())
+        history = await self._history.use()
         async with self._admission.claiming(vm, Purpose.IMPORT), AsyncExitStack() as claims:
             named = [
                 await claims.enter_async_context(self._names.claimed(image, exact=False))
@@ -303,6 +306,7 @@ class VmImports:
                 for image in named:
                     self._inventory.cache_image(image)
                 self._inventory.cache(vm)
+        await history.follow_to(vm)
 
     async def _before_start(self, vm: Vm) -> list[str]:
         needs = await self._admission.before_start(vm)
@@ -335,7 +339,7 @@ class VmImports:
 
         What it loses is appended to *notes*.
         """
-        others = self._inventory.vms.values()
+        original, others = vm, self._inventory.vms.values()
         original_is_here = any(instance_id(other) == vm.instance_id for other in others)
         replaces = name.lower() in ("", vm.name.lower()) and not original_is_here
         taken = self._taken_macs()
@@ -350,6 +354,8 @@ class VmImports:
         vm = await self._without_unsupported_uuid(vm, notes)
         await self._admission.admit_stopped(vm)
         adopted = self._without_gateway_ports(await self._reserve_nics(vm, notes))
+        if replaces and vm.ancestors:
+            notes += notes_on_macs(original, adopted)
         notes += notes_on_import(vm, adopted)
         if [nic.mac.lower() for nic in adopted.nics] != [nic.mac.lower() for nic in vm.nics]:
             # The original is on another node, and cloud-init must configure the new MAC.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from novacron.orchestration.host.relations import renamed
+from novacron.orchestration.host.relations import UNMATCHED, renamed
 from novacron.parsing.project_names import DEFAULT_PROJECT, in_project, project_of
 from novacron.units import VmId
 from novacron.vm.spec import Vm
@@ -55,7 +55,7 @@ def without_foreign_peers(vm: Vm, names: Mapping[VmId, str]) -> Vm:
     rules = tuple(
         rule
         if rule.peer_vm is None or rule.peer_vm in own
-        else rule.model_copy(update={"peer_vm": f"gone-{rule.peer_vm.removeprefix('gone-')}"})
+        else rule.model_copy(update={"peer_vm": UNMATCHED + rule.peer_vm.removeprefix(UNMATCHED)})
         for rule in vm.firewall.rules
     )
     return vm.model_copy(update={"firewall": vm.firewall.model_copy(update={"rules": rules})})

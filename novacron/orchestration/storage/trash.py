@@ -183,7 +183,7 @@ class Trash:
         )
         holds = [entry.holder_id]
         if entry.kind == "vm":
-            await self._revival.check(entry, arguments.new_id, name)
+            await self._revival.preview(entry, arguments.new_id, name)
             holds.append(arguments.new_id)
         elif entry.kind == "disk":
             await self._disks.check_reattach(entry, name)

@@ -13,20 +13,21 @@ from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.relations import renamed
-from novacron.orchestration.nodes.vm_history.census import take_census
-from novacron.orchestration.nodes.vm_history.restore_notes import Restore, notes_on_restore
+from novacron.orchestration.host.failover_checks import notes_on_protection
+from novacron.orchestration.nodes.vm_history.returns import with_origin
+from novacron.orchestration.storage.returning_vms import ReturningVm, as_copy, with_new_macs, without_ports, without_taken
+from novacron.orchestration.vms.trash.salvage import PLACEHOLDER_MAC
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
-from novacron.orchestration.vms.blueprint import new_mac
-from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
+from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import, notes_on_macs
 from novacron.orchestration.vms.trash.entries import Folder, TrashEntry, without_snapshot
 from novacron.orchestration.vms.trash.store import FOLDER_RECORD, TrashStore
-from novacron.parsing.project_names import with_suffix
+from novacron.parsing.project_names import project_of, with_suffix
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import UndoStep
 from novacron.units import VmId
 from novacron.vm.devices import registry, state_files
 from novacron.vm.devices.firmware import firmware_of, with_firmware
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import ProjectRuleError, VmConflictError
 from novacron.vm.settings import UUID_PATTERN
 from novacron.vm.spec import Hardware, Snapshot, Vm
 from novacron.vm.storage import trash, volumes
@@ -54,7 +55,7 @@ class FolderRecovery:
         store: TrashStore,
         reservations: Reservations,
     ) -> None:
-        self._cluster, self._own, self._hooks = context.cluster, context.own, context.hooks
+        self._hooks = context.hooks
         self._reservations = reservations
         self._inventory = host.inventory
         self._pools = host.pools
@@ -63,22 +64,54 @@ class FolderRecovery:
         self.store = store
         host.tasks.register_undo(UndoRevival, self._return_files_to_trash)
 
-    async def check(self, entry: TrashEntry, vm_id: VmId, name: str | None) -> Vm:
-        """Check that *entry* can be restored as a new VM, and return that VM. Raises VmError."""
+    async def preview(self, entry: TrashEntry, vm_id: VmId, name: str | None) -> ReturningVm:
+        """Return the VM that *entry* would become, and change nothing. Raises VmError."""
         assert entry.vm is not None
         assert entry.snapshot is not None
+        old, history = entry.vm, await self._hooks.vm_history.use()
+        origin = await history.origin_of(old, is_leftover=_is_leftover(old))
         # After a fail-over the original runs elsewhere, under its name and with its addresses.
-        name = name or with_suffix(entry.vm.name, f"restored-{entry.id[:8]}")
+        chosen = name or with_suffix(old.name, f"restored-{entry.id[:8]}")
         parted_at = (entry.folder or entry).created_at
-        vm = _as_new_vm(renamed(entry.vm.with_name(name), name), vm_id, parted_at)
+        vm = _as_new_vm(renamed(old.with_name(chosen), chosen), vm_id, parted_at)
         # A kept UUID bars the VM from older releases, which costs nothing if it is barred anyway.
         is_barred = required_version(vm) >= IDENTITY_SPEC_VERSION
         if is_barred or not await self._admission.releases.any_is_older(IDENTITY_SPEC_VERSION):
-            vm = _with_uuid_kept(vm, entry.vm.id)
+            vm = _with_uuid_kept(vm, old.id)
         snapshot = next(one for one in vm.snapshots if one.id == entry.id)
         vm = without_snapshot(vm_at_snapshot(vm, snapshot), entry.id).with_new_generation_id()
-        await self._admission.admit_stopped(vm, entry.vm)
+        vm = with_origin(vm, old, origin)
+        if origin.doubt:
+            vm, notes = as_copy(vm, origin.doubt)
+        else:
+            others = self._inventory.vms.values()
+            vm, notes = without_taken(vm, others, self._admission.networks.check_host_ports)
+        vm = await self._admit(vm, old, notes)
+        if name is None and not origin.doubt and not _is_salvaged(old):
+            notes.append(await self._note_on_name(old.name, vm.name))
+        notes += notes_on_protection(vm, self._inventory.images, self._pools.all())
+        notes += history.notes_on_restore(old, origin, vm.name, keeps_identity=True)
+        return ReturningVm(vm, origin, notes, await self._reservations.notes_on_taken(vm))
+
+    async def _admit(self, vm: Vm, old: Vm, notes: list[str]) -> Vm:
+        """Return *vm*, without its ports if its project no longer allows any. Raises VmError."""
+        try:
+            await self._admission.admit_stopped(vm, old)
+        except ProjectRuleError:
+            if (unpublished := without_ports(vm)) == vm:
+                raise
+            await self._admission.admit_stopped(unpublished, old)
+            notes.append(f"project {project_of(vm.name)} allows no published ports")
+            notes += notes_on_import(vm, unpublished)
+            return unpublished
         return vm
+
+    async def _note_on_name(self, former: str, name: str) -> str:
+        try:
+            await self._admission.names.check(former)
+        except VmConflictError:
+            return f"its former name {former} is taken"
+        return f"to give it its former name: `novacron vm rename {name} {former}`"
 
     async def restore_as_vm(
         self, context: TaskContext, entry: TrashEntry, vm_id: VmId, name: str | None
@@ -89,9 +122,11 @@ class FolderRecovery:
         assert entry.vm is not None
         assert entry.snapshot is not None
         pools = await self.store.require_pools(folder.directories)
-        unreserved = await self.check(entry, vm_id, name)
+        unreserved, _, notes, _ = await self.preview(entry, vm_id, name)
         vm = await self._reservations.adopt(unreserved)
-        warning = as_warning([*notes_on_import(unreserved, vm), *self._notes(entry.vm, vm.name)])
+        taken = *notes_on_macs(unreserved, vm), *notes_on_import(unreserved, vm)
+        warning = as_warning([*taken, *notes])
+        history = await self._hooks.vm_history.use()
         await context.record_undo(UndoRevival(folder=folder.id, id=vm.id))
         home = volumes.directory_of(vm.id)
         needed = {volume.pool for volume in volumes.volumes_of(vm)}
@@ -112,7 +147,7 @@ class FolderRecovery:
                     remedy=f"purge the entry: novacron trash purge {entry.id[:8]}",
                 )
             await trash_of(pool).relink(home)
-        own = _snapshot_for_new_vm(entry.snapshot, vm.id, {})
+        own = _snapshot_for_new_vm(entry.snapshot, vm.id)
         last = with_firmware(vm, **firmware_of(entry.vm))
         if own.state_files or last != vm:
             vm = await self._save_last_state_files(vm, last)
@@ -128,12 +163,7 @@ class FolderRecovery:
                     self.store.forget(folder.id)
                 for pool in pools:
                     await trash_of(pool).remove(folder.directories[pool.name])
-
-    def _notes(self, original: Vm, name: str) -> list[str]:
-        local = self._inventory.vms
-        census = take_census(self._cluster, self._own, local)
-        restore = Restore(census, original, name, keeps_identity=True)
-        return notes_on_restore(self._cluster, self._hooks, local, restore)
+        await history.follow_to(vm)
 
     async def _save_last_state_files(self, vm: Vm, last: Vm) -> Vm:
         """Copy the state files for the entry of the VM's *last* state, which has no copies."""
@@ -172,28 +202,35 @@ class FolderRecovery:
             self.store.forget(folder.id)
 
 
+def _is_leftover(vm: Vm) -> bool:
+    """Return whether the trashed *vm* may have lived on elsewhere, rather than been deleted here."""
+    markers = [one.displaced for one in vm.snapshots if one.displaced]
+    return markers[-1].reason in ("fail-over", "orphan")
+
+
+def _is_salvaged(vm: Vm) -> bool:
+    return any(nic.mac == PLACEHOLDER_MAC for nic in vm.nics)
+
+
 def _as_new_vm(old: Vm, vm_id: VmId, parted_at: float) -> Vm:
-    """Return a stopped copy of *old* with a new identity that cannot clash with the original."""
-    every_hardware = [old, *(one.hardware for one in old.snapshots if one.hardware)]
-    macs = {nic.id: new_mac() for hardware in every_hardware for nic in hardware.nics}
+    """Return *old* stopped and under a new id, without what it had on its node."""
+    if _is_salvaged(old):
+        old = with_new_macs(old)
     changes = {
         "id": vm_id,
         # The disks are already provisioned: cloud-init must not run again.
         "instance_id": old.instance_id or old.id,
         # The original may have lived on, and its later backups are not of these disks.
         "ancestors": old.ancestors_of_copy(parted_at),
-        "snapshots": tuple(_snapshot_for_new_vm(one, vm_id, macs) for one in old.snapshots),
+        "snapshots": tuple(_snapshot_for_new_vm(one, vm_id) for one in old.snapshots),
         "wanted": "stopped",
-        "autostart": "last",
-        "on_node_loss": "wait",
-        "replicate_seconds": 0,
         "restart_needed": False,
         "taken": old.taken if old.has_late_writes else None,  # They follow the files.
         "earlier_takeover": None,
         "move": None,
         "managed_by": {},
     }
-    return _hardware_for_new_vm(old, vm_id, macs).model_copy(update=changes)
+    return _hardware_for_new_vm(old, vm_id).model_copy(update=changes)
 
 
 def _with_uuid_kept(vm: Vm, former_id: str) -> Vm:
@@ -211,8 +248,8 @@ def _with_uuid_kept(vm: Vm, former_id: str) -> Vm:
     return kept(vm).model_copy(update={"snapshots": snapshots})
 
 
-def _snapshot_for_new_vm(snapshot: Snapshot, vm_id: VmId, macs: dict[str, str]) -> Snapshot:
-    """Return *snapshot* with the file paths and MACs of the VM restored from the trash."""
+def _snapshot_for_new_vm(snapshot: Snapshot, vm_id: VmId) -> Snapshot:
+    """Return *snapshot* with the file paths of the VM restored from the trash."""
     return snapshot.model_copy(
         update={
             "disks": {id: trash.path_in_vm(file, vm_id) for id, file in snapshot.disks.items()},
@@ -220,12 +257,12 @@ def _snapshot_for_new_vm(snapshot: Snapshot, vm_id: VmId, macs: dict[str, str]) 
             "state_files": {
                 name: trash.path_in_vm(file, vm_id) for name, file in snapshot.state_files.items()
             },
-            "hardware": snapshot.hardware and _hardware_for_new_vm(snapshot.hardware, vm_id, macs),
+            "hardware": snapshot.hardware and _hardware_for_new_vm(snapshot.hardware, vm_id),
         }
     )
 
 
-def _hardware_for_new_vm(hardware: AnyHardware, vm_id: VmId, macs: dict[str, str]) -> AnyHardware:
+def _hardware_for_new_vm(hardware: AnyHardware, vm_id: VmId) -> AnyHardware:
     own = {disk.id for disk in registry.writable_disks(hardware)}
     own |= {disk.id for disk in hardware.disks if disk.kind == "seed"}
     disks = [
@@ -234,8 +271,4 @@ def _hardware_for_new_vm(hardware: AnyHardware, vm_id: VmId, macs: dict[str, str
         else disk
         for disk in hardware.disks
     ]
-    nics = [
-        nic.model_copy(update={"mac": macs.get(nic.id, nic.mac), "publish": ()})
-        for nic in hardware.nics
-    ]
-    return hardware.model_copy(update={"disks": tuple(disks), "nics": tuple(nics)})
+    return hardware.model_copy(update={"disks": tuple(disks)})

@@ -139,6 +139,8 @@ def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
     # A name given in this request refers to the VM that currently has it.
     named = {name for key in ("after", "near", "away_from") for name in changes.get(key, ())}
     changes["related_ids"] = {name: id for name, id in vm.related_ids.items() if name not in named}
+    if "after" in changes:
+        changes["former_after"] = {}
     # An interrupted arrival may leave hot-plugged parts in the record.
     renamed = vm.without_plugged().with_name(request.name or vm.name)
     edited = with_device_models(renamed.model_copy(update=changes), request)

@@ -25,6 +25,15 @@ def notes_on_import(original: Hardware, vm: Vm) -> list[str]:
     return [note for old, new in _pairs(original, vm) for note in _losses(old, new)]
 
 
+def notes_on_macs(original: Hardware, vm: Vm) -> list[str]:
+    """Describe the MACs of *original* that *vm*, which comes back in its place, did not get."""
+    return [
+        f"MAC address {old.mac} is in use, so the NIC has {new.mac}"
+        for old, new in _pairs(original, vm)
+        if old.mac.lower() != new.mac.lower()
+    ]
+
+
 def notes_on_clone(original: Vm, clone: Vm) -> list[str]:
     """Describe lost VLANs, static addresses that became DHCP, and what the devices warn of."""
     pairs = _pairs(original, clone)

@@ -43,7 +43,8 @@ def portable_spec(vm: Vm) -> Vm:
     disks = [
         disk for disk in vm.disks if registry.drive_of(disk).spec_for_vm_copy(vm.id, disk.pool)
     ]
-    fields = vm.model_dump(include={*VmSpec.model_fields, "id", "created_at", "ancestors"})
+    history = {"id", "created_at", "ancestors", "copied_from"}
+    fields = vm.model_dump(include={*VmSpec.model_fields, *history})
     return Vm.model_validate(fields | {"disks": disks})
 
 

@@ -100,6 +100,7 @@ def _from_local(vm: Vm, own: Node) -> KnownVm:
         taken_from,
         vm.former_names,
         vm.created_at,
+        copied_from=vm.copied_from,
     )
 
 
@@ -117,6 +118,7 @@ def _from_record(id: VmId, record: VmRecord) -> KnownVm:
         taken.get("node_name"),
         spec.get("former_names", ()),
         spec.get("created_at", 0.0),
+        copied_from=spec.get("copied_from", ""),
     )
 
 
@@ -139,4 +141,5 @@ def _reported(
                 vm.get("taken_from"),
                 [name for name in names if name != vm["name"].lower()],
                 vm.get("created_at", 0.0),
+                copied_from=recorded.copied_from if recorded else "",
             )

@@ -48,6 +48,11 @@ class KnownVm(Record):
     created_at: float = 0.0
     state: str = ""
     """The run state that :attr:`node` lists. Empty if the caller of :func:`locate` has none."""
+    copied_from: str = ""
+
+    def is_copy_of(self, ancestor: str) -> bool:
+        """Return whether it was restored while *ancestor*, or a later one, still existed."""
+        return self.ancestors[ancestor] <= self.ancestors.get(self.copied_from, -math.inf)
 
     def stands_in_for(self, ancestor: str) -> bool:
         """Return whether every restore since *ancestor* kept the guest's identity, as no drill does."""
@@ -148,6 +153,16 @@ class Census:
             return Fate("restored", successor.name, successor)
         return Fate("away", away.name, site=away.site) if away else Fate("deleted", name)
 
+    def heir(self, id: str, name: str) -> KnownVm | None:
+        """Return the VM that gets the access and the backups of the deleted VM *id*, once *name*.
+
+        A copy that was made beside the original must take its name for that.
+        """
+        if id in self.vms or id in self._paired or not self.is_complete or self.is_arriving(id):
+            return None
+        vm = self._successor(id, name)
+        return vm if vm and (vm.name.lower() == name.lower() or not vm.is_copy_of(id)) else None
+
     def is_arriving(self, id: str) -> bool:
         """Return whether this site has taken the VM *id* from another, and has yet to create it."""
         return id in self._arriving and id not in self.vms
@@ -186,6 +201,10 @@ class Census:
         return followed
 
     @cached_property
+    def _paired(self) -> Container[str]:
+        return {id for id, vm in self.away.items() if vm.is_paired}
+
+    @cached_property
     def _stand_ins(self) -> Mapping[str, KnownVm]:
         # A restore without a time may have happened at another site, to any VM of that name.
         return {
@@ -207,5 +226,6 @@ class Census:
         descendants = self._descendants.get(id, ())
         heirs = [vm for vm in descendants if project_of(vm.name) == project_of(name)]
         named = [vm for vm in heirs if vm.name.lower() == name.lower()]
-        found = named or [vm for vm in heirs if vm.stands_in_for(id)]
+        stand_ins = [vm for vm in heirs if vm.stands_in_for(id)]
+        found = named or [vm for vm in stand_ins if not vm.is_copy_of(id)] or stand_ins
         return found[0] if len(found) == 1 else None

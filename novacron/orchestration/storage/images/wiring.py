@@ -10,7 +10,6 @@ from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.frame.controller import BackgroundWork
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.storage.archive_imports import VmImports
 from novacron.orchestration.storage.images.cdroms import Cdroms
@@ -43,7 +42,7 @@ class ImageServices(FeatureServices):
         self.cluster = ClusterImages(host, self.images, locator, uses, nodes.forwarder, peers)
         self.fetcher = ImageFetcher(host, self.images, self.cluster, peers)
         self.cdroms = Cdroms(host, vms.overlays, self.fetcher)
-        self.imports = VmImports(host, names, Reservations(context.hooks))
+        self.imports = VmImports(host, names, context.hooks)
 
     async def open(self) -> None:
         with contained("remove the credentials from stored image URLs"):

@@ -16,7 +16,7 @@ from novacron.vm.storage.drivers import trash_of
 from novacron.vm.storage.pools import Pools
 
 GUESSED_MEMORY_BYTES = 1024 * MIB
-_PLACEHOLDER_MAC = "52:54:00:00:00:00"
+PLACEHOLDER_MAC = "52:54:00:00:00:00"
 """A restored VM gets new addresses."""
 
 
@@ -61,7 +61,7 @@ async def salvage(
             "name": name or f"vm-{vm_id[:8]}",
             "memory_bytes": GUESSED_MEMORY_BYTES,
             **settings,
-            "nics": (Nic(mac=_PLACEHOLDER_MAC),),
+            "nics": (Nic(mac=PLACEHOLDER_MAC),),
             "disks": tuple(
                 disk.model_copy(update={"slot": BOOT_DISK_SLOT + index})
                 for index, disk in enumerate(in_boot_order)

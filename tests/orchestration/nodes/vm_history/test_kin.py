@@ -1,7 +1,7 @@
-"""A census of a firewall's peers finds the VMs that were restored from them, on any node."""
+"""A census of some VMs finds the VMs that were restored from them, on any node."""
 
 from novacron.orchestration.frame.peers import Node
-from novacron.orchestration.networks.peer_census import PeerCensus
+from novacron.orchestration.nodes.vm_history.kin import Kin
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from tests.orchestration.networks.reserving import delete_vm, nodes
 from tests.orchestration.qemu_host import create, until
@@ -11,11 +11,14 @@ from tests.vm_names import vm_named
 async def test_it_follows_the_restored_vms_that_come_and_go(new_data_directory, tmp_path):
     async with nodes("ab", new_data_directory, tmp_path) as members:
         a = members[0]
-        takers = [(PeerCensus(one.records.cluster, one.parts.inventory), one) for one in members]
+
+        def new_indexes():
+            return [Kin(m.records.cluster, m.parts.inventory, Node(m.name, m.name)) for m in members]
+
+        indexes = new_indexes()
 
         def fates():
-            taken = (census.take(Node(one.name, one.name), {"lost"}) for census, one in takers)
-            return [census.fate("lost", "db").state for census in taken]
+            return [kin.census({"lost"}).fate("lost", "db").state for kin in indexes]
 
         await create(a.parts, "db", start=False)
         assert fates() == ["deleted", "deleted"]
@@ -24,7 +27,7 @@ async def test_it_follows_the_restored_vms_that_come_and_go(new_data_directory, 
         )
         assert fates()[0] == "restored"
         await until(lambda: fates() == ["restored", "restored"], "the catalog's record")
-        takers += [(PeerCensus(one.records.cluster, one.parts.inventory), one) for one in members]
+        indexes += new_indexes()
         assert fates() == ["restored"] * 4
         await delete_vm(a, "db")
         await until(
