@@ -24,6 +24,7 @@ from novacron.cli.output.result import is_silent, print_note, print_result, prin
 from novacron.cli.output.tables import cell
 from novacron.cli.times import format_time
 from novacron.errors import ApiError, UnavailableError
+from novacron.parsing.project_names import short_name
 from novacron.system import exits
 
 if TYPE_CHECKING:
@@ -185,13 +186,19 @@ def with_notes(line: str, task: responses.Task) -> str:
         lines.append(f"detached disks: {cell(', '.join(removed))}")
     lines += [
         f"in the trash until {format_time(entry['expires_at'])}: "
-        f"{_describe_trashed(entry)}; "
-        f"undo with `novacron trash restore {entry['id'][:SHORT_ID_LENGTH]}`"
+        f"{_describe_trashed(entry)}; {describe_undo(entry)}"
         for entry in result.get("trash", ())
     ]
     if warning := result.get("warning"):
         lines.append(cell(warning))
     return "\n".join(lines)
+
+
+def describe_undo(entry: responses.TrashSummary) -> str:
+    """Name the command that takes *entry* out of the trash. A deleted VM gets its name back."""
+    name = entry.get("vm") if entry.get("reason") == "delete" else None
+    option = f" --name {cell(short_name(name))}" if name else ""
+    return f"undo with `novacron trash restore {entry['id'][:SHORT_ID_LENGTH]}{option}`"
 
 
 def _describe_trashed(entry: responses.TrashEntry) -> str:

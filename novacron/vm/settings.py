@@ -446,7 +446,7 @@ class PolicySettings:
             "Labels that the VM's node must have, see orchestration.labels.",
             Option(
                 "--where",
-                "label that the node must have, see orchestration.labels; repeatable",
+                "label that the node must have, see orchestration.labels; repeatable, or none",
                 "placement",
                 "LABEL=VALUE",
             ),

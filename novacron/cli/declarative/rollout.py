@@ -17,7 +17,7 @@ from novacron.cli.declarative.vm_creation import (
     why_unplaced,
     without_vms,
 )
-from novacron.cli.task_progress import SHORT_ID_LENGTH
+from novacron.cli.task_progress import describe_undo
 from novacron.vm.errors import VmCapacityError
 
 if TYPE_CHECKING:
@@ -151,8 +151,7 @@ def _remarks(response: Any) -> Iterator[str]:
     yield from schedule.get("problems", ())
     nodes = (one for one in network.get("nodes", ()) if one.get("why"))
     yield from (f"{one['name']}: {one['why']}" for one in nodes)
-    for entry in result.get("trash", ()):
-        yield f"undo with `novacron trash restore {entry['id'][:SHORT_ID_LENGTH]}`"
+    yield from map(describe_undo, result.get("trash", ()))
     if grown := vm.get("grown"):
         yield from (grown["guest_advice"], grown["warning"])
     if vm.get("growth"):

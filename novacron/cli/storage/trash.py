@@ -124,8 +124,11 @@ COMMANDS = [
         ),
         Command(
             "restore - Restore a trash entry",
-            "Restore a trash entry. A saved state replaces the VM's disks, which move to the trash; a running\nVM is restarted. A single disk is reattached. An entry of a deleted VM becomes a new, stopped VM.",
-            {"novacron trash restore 3f2a9c1e": "undo a restore of the wrong snapshot"},
+            "Restore a trash entry. A saved state replaces the VM's disks, which move to the trash; a running\nVM is restarted. A single disk is reattached. An entry of a deleted VM becomes a new, stopped VM\nwith all its settings, or a copy of it if the original may still exist.",
+            {
+                "novacron trash restore 3f2a9c1e": "undo a restore of the wrong snapshot",
+                "novacron trash restore 8a0b5056 --name db": "undo the deletion of db",
+            },
             Start(
                 "POST /trash/{entry}/restore",
                 _format_restored,

@@ -63,15 +63,16 @@ def _argparse_options(one: Declaration) -> dict[str, Any]:
         return {"action": argparse.BooleanOptionalAction}
     if one.name == "tags":
         return {"type": _parse_tags_or_none, "action": "extend"}
+    if kind is dict:
+        return {"type": _parse_label_or_none, "action": "extend"}
     if kind is Literal:
         return {"choices": get_args(one.type), "type": str.lower}
     by_type: Mapping[Any, Callable[[str], Any]] = {
         int: partial(_parse_bounded_integer, one.setting.limits),
         float: float,
-        dict: parse_label,
     }
     parse = PARSERS.get(one.name) or by_type.get(kind, str)
-    return {"type": parse, "action": "append" if kind in (tuple, dict) else "store"}
+    return {"type": parse, "action": "append" if kind is tuple else "store"}
 
 
 def _parse_bounded_integer(limits: Mapping[str, int], text: str) -> int:
@@ -80,6 +81,10 @@ def _parse_bounded_integer(limits: Mapping[str, int], text: str) -> int:
 
 def _parse_tags_or_none(text: str) -> list[str]:
     return [] if text.strip().lower() == "none" else parse_tags(text)
+
+
+def _parse_label_or_none(text: str) -> list[tuple[str, str]]:
+    return [] if text.strip().lower() == "none" else [parse_label(text)]
 
 
 def _parse_boot_order(text: str) -> list[str]:

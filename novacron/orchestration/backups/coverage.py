@@ -1,7 +1,7 @@
 """Judges whether one VM is backed up, from the targets' listings and the cluster's records. Pure.
 
-Only backups with the VM's own id count. Not even those of the VM that it was restored from do: that
-VM may live on, here or in another cluster, and its schedule lets them expire.
+The backups of the VM that it was restored from count only if it has taken that VM's place in this
+cluster. Otherwise the original may live on, and its schedule lets them expire.
 """
 
 from __future__ import annotations
@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from novacron.orchestration.backups import core, findings
+from novacron.orchestration.backups import core, findings, lineage
 from novacron.orchestration.backups.records import BackupStatus, Finding, Schedule, Target
 from novacron.orchestration.backups.schedules import OVERDUE_SECONDS, is_overdue
 from novacron.orchestration.backups.targets import backup_view
-from novacron.orchestration.nodes.vm_history.core import KnownVm
+from novacron.orchestration.nodes.vm_history.core import Census, KnownVm
 from novacron.record import Record
 from novacron.vm.backups.index import Backup, Index, plausible
+from novacron.vm.backups.manifest import Lineage
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -43,6 +44,17 @@ def listing_of(
     for backup in plausible(index.backups, now) if index else ():
         by_vm.setdefault(backup.vm_id, []).append(backup)
     return Listing(target, index, by_vm, free_bytes, problems)
+
+
+def with_inherited(listing: Listing, vm: Lineage, census: Census, cluster: str) -> Listing:
+    """Return *listing* for *vm* alone, with the backups of the deleted VMs whose place it has taken."""
+    backups = list(listing.by_vm.get(vm.id, ()))
+    for id in vm.ancestors:
+        earlier = [one for one in listing.by_vm.get(id, ()) if one.cluster in ("", cluster)]
+        if earlier and (heir := census.heir(id, earlier[-1].vm_name)) and heir.id == vm.id:
+            backups += earlier
+    own = lineage.own_backups(backups, vm)
+    return listing._replace(by_vm={vm.id: own} if own else {})
 
 
 def vm_view(

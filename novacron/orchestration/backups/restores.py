@@ -16,14 +16,14 @@ from novacron.orchestration.host.costs import (
     CostlyTask,
     cost_of_unread_disks,
 )
+from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.hooks import Hooks
+from novacron.orchestration.host.relations import renamed
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.nodes.vm_history.core import ancestors_of
 from novacron.orchestration.nodes.vm_history.returns import held_back, with_origin
-from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.host.relations import renamed
-from novacron.orchestration.storage.returning_vms import ReturningVm, notes_on_shared_ports
 from novacron.orchestration.storage.archive_imports import Adapt, VmImports
+from novacron.orchestration.storage.returning_vms import ReturningVm, notes_on_shared_ports
 from novacron.parsing.project_names import (
     SEPARATOR,
     in_project,
@@ -168,7 +168,9 @@ class BackupRestores:
             return held_back(with_origin(vm, original, returning.origin), returning.origin)[0]
 
         async def unpack(adapt: Adapt) -> UnpackedVm:
-            return await reader.unpack(self._pools, pool, arguments.id, lambda vm: adapt(restored(vm)))
+            return await reader.unpack(
+                self._pools, pool, arguments.id, lambda vm: adapt(restored(vm))
+            )
 
         notes = self._notes(request, index, reader) + returning.notes if returning else []
         origin: responses.VmOrigin = {"backup": backup_view(request.target, reader.backup)}

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.backups import coverage
+from novacron.orchestration.backups import coverage, findings
 from novacron.orchestration.backups.coverage import Listing
 from novacron.orchestration.backups.library import BackupLibrary
-from novacron.orchestration.backups.records import Target
+from novacron.orchestration.backups.records import Finding, Target
 from novacron.orchestration.backups.requests import ReadBackupStatus
 from novacron.orchestration.backups.schedule_notes import active_schedules
 from novacron.orchestration.backups.targets import backup_view, responding
@@ -25,6 +25,7 @@ from novacron.parsing.project_names import is_test_project, project_of
 from novacron.security.access.scope import EVERYTHING, ProjectScope
 from novacron.tasks.references import as_name, find
 from novacron.units import VmId
+from novacron.vm.backups.manifest import Lineage
 from novacron.vm.errors import VmNotFoundError
 
 if TYPE_CHECKING:
@@ -63,12 +64,13 @@ class BackupOverview:
         listings = await self._list_targets()
         now = clock.wall()
         schedules = self._library.schedules.by_project(project_of(vm.name) for vm in vms.values())
+        restored = {vm.id: vm for vm in self._library.vms() if vm.ancestors}
         views = [
             coverage.vm_view(
                 vm,
                 schedules[project_of(vm.name)],
                 self._library.status(vm.id),
-                [(one, self._log.of(one.target, vm.id)) for one in listings],
+                [self._evidence(one, vm.id, restored.get(vm.id), census) for one in listings],
                 now,
             )
             for vm in sorted(vms.values(), key=lambda vm: vm.name.lower())
@@ -87,6 +89,22 @@ class BackupOverview:
             "backups": self._backups(listings, next(iter(vms))) if request.source else [],
             "away": [] if request.source else self._away(census, scope),
         }
+
+    def _evidence(
+        self, listing: Listing, id: VmId, restored: Lineage | None, census: Census
+    ) -> tuple[Listing, Sequence[Finding]]:
+        """Return what a target has of the VM *id*, and what verifications have found about that."""
+        found = self._log.of(listing.target, id)
+        if restored is None:
+            return listing, found
+        listing = coverage.with_inherited(listing, restored, census, self._library.cluster_id())
+        earlier = [
+            one
+            for ancestor in {backup.vm_id for backup in listing.by_vm.get(id, ())} - {id}
+            for one in self._log.of(listing.target, ancestor)
+            if one.backup and one.backup_created_at <= restored.ancestors[ancestor]
+        ]
+        return listing, findings.merged((*earlier, *found), clock.wall())
 
     def _away(self, census: Census, scope: ProjectScope) -> list[responses.ScheduledVmAtSite]:
         views: list[responses.ScheduledVmAtSite] = []

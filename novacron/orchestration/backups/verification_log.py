@@ -71,7 +71,8 @@ class VerificationLog:
 
         restic does not say whose data is damaged, so damage puts every VM in doubt.
         """
-        living = {vm.id for vm in self._library.vms()}
+        # A VM that has come back relies on the backups of its ancestors.
+        living = {id for vm in self._library.vms() for id in (vm.id, *vm.ancestors)}
         last = {one.vm_id: one for one in plausible(index.backups, clock.wall())}
 
         def add(outcome: Outcome, error: Exception | None = None) -> None:

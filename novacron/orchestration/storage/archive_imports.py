@@ -306,7 +306,7 @@ class VmImports:
                 for image in named:
                     self._inventory.cache_image(image)
                 self._inventory.cache(vm)
-        await history.follow_to(vm)
+                await history.follow_to(vm)
 
     async def _before_start(self, vm: Vm) -> list[str]:
         needs = await self._admission.before_start(vm)

@@ -125,7 +125,7 @@ class Trash:
         self._restores = revival.restores
         self._disks = disks
         self.firmware = FirmwareChanges(host, revival.restores, revival.store)
-        self._revival = revival
+        self.revival = revival
         self._node_name = node_name
         self._may_be_shared = pools.may_be_shared
         self._countdown = Countdown()
@@ -183,7 +183,7 @@ class Trash:
         )
         holds = [entry.holder_id]
         if entry.kind == "vm":
-            await self._revival.preview(entry, arguments.new_id, name)
+            await self.revival.preview(entry, arguments.new_id, name)
             holds.append(arguments.new_id)
         elif entry.kind == "disk":
             await self._disks.check_reattach(entry, name)
@@ -204,13 +204,13 @@ class Trash:
     async def _run_restore_task(self, context: TaskContext, arguments: RestoreEntryTask) -> None:
         entry = self._find_entry_with_same_holder(arguments.entry, arguments.holder)
         if entry.kind == "vm":
-            await self._revival.restore_as_vm(context, entry, arguments.new_id, arguments.name)
+            await self.revival.restore_as_vm(context, entry, arguments.new_id, arguments.name)
         elif entry.kind == "disk":
             await self._disks.reattach(context, entry, arguments.name)
         elif entry.kind == "firmware":
             await self.firmware.restore(context, entry)
         elif entry.folder is not None:
-            await self._revival.restore_files(context, entry.folder)
+            await self.revival.restore_files(context, entry.folder)
         else:
             assert entry.vm is not None
             assert entry.snapshot is not None

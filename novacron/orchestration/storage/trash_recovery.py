@@ -11,15 +11,21 @@ from novacron.database.host_records import Remove
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.relations import renamed
-from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.nodes.vm_history.returns import with_origin
-from novacron.orchestration.storage.returning_vms import ReturningVm, as_copy, with_new_macs, without_ports, without_taken
-from novacron.orchestration.vms.trash.salvage import PLACEHOLDER_MAC
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
+from novacron.orchestration.storage.returning_vms import (
+    ReturningVm,
+    as_copy,
+    with_new_macs,
+    without_ports,
+    without_taken,
+)
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import, notes_on_macs
 from novacron.orchestration.vms.trash.entries import Folder, TrashEntry, without_snapshot
+from novacron.orchestration.vms.trash.salvage import PLACEHOLDER_MAC
 from novacron.orchestration.vms.trash.store import FOLDER_RECORD, TrashStore
 from novacron.parsing.project_names import project_of, with_suffix
 from novacron.tasks.queue import TaskContext
@@ -161,9 +167,9 @@ class FolderRecovery:
                     await commit(self._inventory.to_record(vm), Remove(FOLDER_RECORD, folder.id))
                     self._inventory.cache(vm)
                     self.store.forget(folder.id)
+                    await history.follow_to(vm)
                 for pool in pools:
                     await trash_of(pool).remove(folder.directories[pool.name])
-        await history.follow_to(vm)
 
     async def _save_last_state_files(self, vm: Vm, last: Vm) -> Vm:
         """Copy the state files for the entry of the VM's *last* state, which has no copies."""

@@ -69,11 +69,13 @@ async def test_a_restore_names_the_rules_that_end_and_the_file_names_the_restore
         cluster.ask("vms/web?trash=true", "DELETE")
         [entry] = cluster.ask("trash")["entries"]
         revived = cluster.ask(f"trash/{entry['id']}/restore", "POST", name="www")
-        assert "rules of db that name the original neither allow nor deny www" in revived["warning"]
+        assert "warning" not in revived
+        assert [rule["peer"] for rule in cluster.ask("vms/db/firewall")["rules"]] == ["www"]
         shown = cluster.apply(file, "--dry-run")
         assert "web now exists as www" in shown
         assert "web now exists as drill" in shown
-        assert "rules of db" in cluster.ask(restore, "POST", source="web")["warning"]
+        beside = cluster.ask(restore, "POST", source="web")["warning"]
+        assert "rules of db that name the original neither allow nor deny web" in beside
 
     async with real_cluster(tmp_path) as cluster:
         await in_thread(check, cluster)

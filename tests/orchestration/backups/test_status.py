@@ -15,7 +15,9 @@ from novacron.orchestration.backups.requests import ReadBackupStatus, RestoreBac
 from novacron.orchestration.backups.verification import VerifyTask
 from novacron.orchestration.frame.controller import WHOLE
 from novacron.orchestration.frame.requests import DeleteVm
+from novacron.orchestration.nodes.vm_history.lines import LINES
 from novacron.orchestration.projects.requests import CreateProject
+from novacron.orchestration.storage.requests import RestoreTrashEntry
 from novacron.parsing.project_names import TEST_PROJECT_MARK
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
@@ -130,6 +132,36 @@ async def test_the_target_is_asked_and_records_never_stand_in_for_it(a, tmp_path
     assert "intact (backup gone)" in as_text(found)
     shell(vault, forget.format("json$"))
     assert states(await status(a)) == {"db": "no backup"}
+
+
+async def test_a_vm_that_comes_back_twice_keeps_its_backups_and_its_schedule(a):
+    await create(a, "db", start=False, autostart="always")
+    await set_schedule(a, vms=["db"])
+    await back_up(a)
+    await verify(a)
+    before = held(await status(a))
+    library = a.backups.overview._library
+
+    def is_scheduled(vm_id):
+        return [list(one.vms) for one in library.schedules.values()] == [[vm_id]]
+
+    [entry] = (await do(a, a.vms.delete, DeleteVm(vm="db", trash=True)))["trash"]
+    back = await do(a, a.trash.restore, RestoreTrashEntry(entry=entry["id"]))
+    await until(lambda: is_scheduled(back["id"]), "the schedule's new VM")
+    found = await status(a)
+    assert (found["ok"], held(found, back["name"])) == (True, before)
+
+    await do(a, a.vms.delete, DeleteVm(vm=back["name"]))
+    await until(lambda: library.cluster.view(LINES), "the record of the deleted VM")
+    again = await do(a, a.backups.restores.restore, RestoreBackup(target="vault", source="db"))
+    await until(lambda: is_scheduled(again["vm"]["id"]), "the schedule's new VM")
+    assert (held(await status(a)), again.get("warning")) == (before, None)
+    assert a.inventory.get(again["vm"]["id"]).autostart == "always"
+
+    request = RestoreBackup(target="vault", source="db", name="drill")
+    drill = await do(a, a.backups.restores.restore, request)
+    assert "drill does not start with its node" in drill["warning"]
+    assert a.inventory.get(drill["vm"]["id"]).autostart == "last"
 
 
 async def test_a_damaged_snapshot_file_is_seen_although_the_node_has_cached_it(a, tmp_path):

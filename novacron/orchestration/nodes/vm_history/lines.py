@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.cluster.collections.collection import BOOKKEEPING, Collection, SharedRecord
 from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.pacing import clock
 from novacron.parsing.project_names import project_of
@@ -29,7 +29,7 @@ class Line(SharedRecord):
     changed_at: float
 
 
-LINES: Final = Collection("vm-lines", Line)
+LINES: Final = Collection("vm-lines", Line, BOOKKEEPING)
 
 
 def line_of(cluster: ClusterRecords, vm: Vm) -> tuple[str, ...]:

@@ -79,7 +79,9 @@ def notes_on_restore(
     *peers* has the firewall peers, names by id, of the VMs that may name the original.
     """
     releases = hooks.peer_releases.loaded
-    older = [one.id for one in (releases() if releases else ()) if one.spec_version < HEIRS_SPEC_VERSION]
+    older = [
+        one.id for one in (releases() if releases else ()) if one.spec_version < HEIRS_SPEC_VERSION
+    ]
     return [
         *notes_on_name(restore.census.away, restore.name),
         *hooks.schedules_lost_by(restore),

@@ -33,7 +33,7 @@ from novacron.vm.spec import Vm
 from novacron.vm.versions import SPEC_VERSION
 
 RECORDS_SECONDS: Final = 3.0
-"""How long a node that has only just started waits for the cluster's records."""
+"""How long a restore waits for the cluster's records, as on a node that has only just started."""
 RETRY_SECONDS: Final = 2.0
 
 
@@ -80,7 +80,8 @@ class VmHistoryService:
         return notes_on_restore(self._hooks, restore, peers)
 
     async def follow_to(self, vm: Vm) -> None:
-        with contained("update references to a restored VM", vm.name):
+        # The controller does what this leaves undone.
+        with contained("update references to a restored VM", vm.name), trio.move_on_after(RECORDS_SECONDS):
             for id in vm.ancestors:
                 await self._follow(id)
 
@@ -119,7 +120,9 @@ class VmHistoryService:
         return None
 
     def _is_reported(self, id: str) -> bool:
-        return any(id in one.vms.ids() for one in self._neighbours.cached() if one.state == "answers")
+        return any(
+            id in one.vms.ids() for one in self._neighbours.cached() if one.state == "answers"
+        )
 
     def _outdated(self, id: str) -> list[Vm]:
         vms = map(self._inventory.get, self._kin.local_referrers(id))

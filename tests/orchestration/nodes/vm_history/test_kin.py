@@ -1,8 +1,8 @@
 """A census of some VMs finds the VMs that were restored from them, on any node."""
 
 from novacron.orchestration.frame.peers import Node
-from novacron.orchestration.nodes.vm_history.kin import Kin
 from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.nodes.vm_history.kin import Kin
 from tests.orchestration.networks.reserving import delete_vm, nodes
 from tests.orchestration.qemu_host import create, until
 from tests.vm_names import vm_named
@@ -13,7 +13,9 @@ async def test_it_follows_the_restored_vms_that_come_and_go(new_data_directory, 
         a = members[0]
 
         def new_indexes():
-            return [Kin(m.records.cluster, m.parts.inventory, Node(m.name, m.name)) for m in members]
+            return [
+                Kin(m.records.cluster, m.parts.inventory, Node(m.name, m.name)) for m in members
+            ]
 
         indexes = new_indexes()
 

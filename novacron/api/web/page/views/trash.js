@@ -23,7 +23,7 @@ const EFFECTS = {
   state: "These disks replace the VM's present ones, which move to the trash. A running VM is restarted.",
   disk: "The disk is attached to the VM again.",
   firmware: "The VM gets its earlier firmware back.",
-  vm: "The VM comes back stopped, with its former settings but new MAC addresses. Set its published ports, start at boot, fail-over and replication again.",
+  vm: "The VM comes back stopped, with all its settings. If the original may still exist, it is a copy with new MAC addresses, and without published ports, start at boot, fail-over and replication.",
   files: "The files return to their pool.",
 };
 
