@@ -30,6 +30,7 @@ MODULES: Final = (
     "novacron.orchestration.networks.records",
     "novacron.orchestration.nodes.name_records",
     "novacron.orchestration.nodes.vm_catalog.records",
+    "novacron.orchestration.nodes.vm_history.lines",
     "novacron.orchestration.scheduler.balancing.records",
     "novacron.orchestration.sites.copies.records",
     "novacron.orchestration.sites.protection.records",

@@ -158,14 +158,14 @@ class BackupRestores:
         if request.live:
             await self._live.defer_disks(task, arguments.id, name, request, reader)
 
-        original = reader.manifest.vm
+        saved = reader.manifest.vm
         # The plan of `restore --all` has judged its VMs together.
-        returning = None if changes else await self.preview(original, name)
+        returning = None if changes else await self.preview(saved, name)
 
         def restored(vm: Vm) -> Vm:
             if returning is None:
                 return vm.model_copy(update=dict(changes or ()))
-            return held_back(with_origin(vm, original, returning.origin), returning.origin)[0]
+            return held_back(with_origin(vm, saved, returning.origin), returning.origin)[0]
 
         async def unpack(adapt: Adapt) -> UnpackedVm:
             return await reader.unpack(

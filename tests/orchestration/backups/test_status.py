@@ -140,10 +140,10 @@ async def test_a_vm_that_comes_back_twice_keeps_its_backups_and_its_schedule(a):
     await back_up(a)
     await verify(a)
     before = held(await status(a))
-    library = a.backups.overview._library
+    cluster = a.context.cluster
 
     def is_scheduled(vm_id):
-        return [list(one.vms) for one in library.schedules.values()] == [[vm_id]]
+        return [list(one.vms) for one in cluster.view(SCHEDULES).values()] == [[vm_id]]
 
     [entry] = (await do(a, a.vms.delete, DeleteVm(vm="db", trash=True)))["trash"]
     back = await do(a, a.trash.restore, RestoreTrashEntry(entry=entry["id"]))
@@ -152,7 +152,7 @@ async def test_a_vm_that_comes_back_twice_keeps_its_backups_and_its_schedule(a):
     assert (found["ok"], held(found, back["name"])) == (True, before)
 
     await do(a, a.vms.delete, DeleteVm(vm=back["name"]))
-    await until(lambda: library.cluster.view(LINES), "the record of the deleted VM")
+    await until(lambda: cluster.view(LINES), "the record of the deleted VM")
     again = await do(a, a.backups.restores.restore, RestoreBackup(target="vault", source="db"))
     await until(lambda: is_scheduled(again["vm"]["id"]), "the schedule's new VM")
     assert (held(await status(a)), again.get("warning")) == (before, None)

@@ -81,7 +81,10 @@ class VmHistoryService:
 
     async def follow_to(self, vm: Vm) -> None:
         # The controller does what this leaves undone.
-        with contained("update references to a restored VM", vm.name), trio.move_on_after(RECORDS_SECONDS):
+        with (
+            contained("update references to a restored VM", vm.name),
+            trio.move_on_after(RECORDS_SECONDS),
+        ):
             for id in vm.ancestors:
                 await self._follow(id)
 
