@@ -52,6 +52,11 @@ def warn(text: str) -> None:
     print(cell(text), file=sys.stderr)
 
 
+def format_warnings(response: Mapping[str, Any]) -> str:
+    """Return the lines to append about the nodes that cannot use a new setting of the cluster."""
+    return "".join(f"\nwarning: {cell(one)}" for one in response.get("warnings", ()))
+
+
 def missing_notes(response: Mapping[str, Any], rows: str) -> list[str]:
     """Return a warning for each node whose *rows* are missing; older releases report none."""
     missing: list[responses.MissingNode] = response.get("missing_nodes", [])

@@ -32,12 +32,16 @@ from novacron.http.asgi import Receive, Scope, Send, find_header, respond, respo
 from novacron.log import spans
 from novacron.monitoring.series import Series, snapshot
 from novacron.network import Network
+from novacron.orchestration.frame.peer_access import PeerAccess
+from novacron.orchestration.frame.peer_routes import serve_on_demand
 from novacron.pacing.retry import seconds_to_tick
 
 if TYPE_CHECKING:
     from novacron.monitoring.alerts.rules import RuleSet
     from novacron.monitoring.alerts.service import Alerting
     from novacron.monitoring.tracing import SpanExporter
+    from novacron.orchestration.frame.peers import Peers
+    from novacron.orchestration.frame.setting_trials import SettingTrials
 
 log = logging.getLogger("novacron.monitoring")
 
@@ -86,7 +90,11 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         identity: Identity,
         data: DataDirectory,
         state: StateComponent | None = None,
+        access: PeerAccess | None = None,
     ) -> None:
+        self._access = access
+        self._peers: Peers | None = None
+        self._trials: SettingTrials | None = None
         self._state = state
         self._data = data
         self._identity = identity
@@ -120,6 +128,9 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         await nursery.start(self._server.serve, listener)
         nursery.start_soon(self._measure_event_loop_lag)
         self._node.publish_address("metrics", address)
+        if self._access is not None:
+            self._peers = serve_on_demand(self._access.peers, ["alert.try"], self._load_trials)
+            self._trials = None
         if settings.tracing.endpoint:
             spans.set_sink(self._queue_span_for_export, settings.tracing.sample_ratio)
             nursery.start_soon(self._export_spans)
@@ -133,6 +144,21 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         self._alerts_requested.set()
         await self._alerts_loaded.wait()
         return self._alerting
+
+    async def try_receiver(self, name: str) -> list[str]:
+        """Return warnings about the nodes that cannot reach an alert receiver of the cluster."""
+        if self._access is None or (trials := await self._load_trials()) is None:
+            return []
+        return await trials.run(name, f"alert receiver {name}", self._access.own)
+
+    async def _load_trials(self) -> SettingTrials | None:
+        await trio.to_thread.run_sync(import_module, "novacron.monitoring.alerts.trials")
+        from novacron.monitoring.alerts.trials import receiver_trials
+
+        if self._trials is None and self._peers is not None:
+            node = self._identity.node_name
+            self._trials = receiver_trials(self._peers, self._state, self._settings, node)
+        return self._trials
 
     def firing_alerts(self) -> list[tuple[str, str, str]]:
         """Return the name, severity and summary of each firing alert, without waiting."""

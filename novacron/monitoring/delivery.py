@@ -127,6 +127,11 @@ class Endpoint:
         await trio.to_thread.run_sync(import_module, "novacron.http.client")
         await deliver(partial(self._send_http_post, body, content_type), self.name, self._key)
 
+    async def probe(self) -> None:
+        """Connect as :meth:`post` does, with its proxy and TLS, but send no request."""
+        await trio.to_thread.run_sync(import_module, "novacron.http.client")
+        await deliver(partial(self._send_http_post, None, ""), self.name, self._key)
+
     def destination(self) -> tuple[str, ...]:
         """Return what is equal for endpoints that post the same request. Blocks on the disk.
 
@@ -164,11 +169,12 @@ class Endpoint:
             headers["Authorization"] = authorization
         return url, headers, self._tls_context() if url.scheme == "https" else None
 
-    async def _send_http_post(self, body: bytes, content_type: str) -> None:
+    async def _send_http_post(self, body: bytes | None, content_type: str) -> None:
+        """Without a *body*, it only connects."""
         from novacron.http.client import HttpConnection
 
         url, headers, tls = await trio.to_thread.run_sync(self._prepare, abandon_on_cancel=True)
-        headers |= {"Content-Type": content_type, "Content-Length": str(len(body))}
+        headers |= {"Content-Type": content_type, "Content-Length": str(len(body or b""))}
         target = self._request_target(url)
         what, key = f"cannot send to {self.name}", self._key
         proxy, seconds = None, TIMEOUT_SECONDS * _CONNECT_SHARE
@@ -176,6 +182,8 @@ class Endpoint:
             proxy = proxies.select(self._proxy, url.scheme, url.host)
             async with aclosing(HttpConnection(url, proxy, seconds)) as connection:
                 await connection.open(tls)
+                if body is None:
+                    return
                 connection.timeout_seconds = TIMEOUT_SECONDS
                 status, _ = await connection.request("POST", target, headers, body)
                 unread = MAX_RESPONSE_BYTES

@@ -36,6 +36,8 @@ class StoredAlertReceiver(TypedDict):
     kind: Literal["webhook", "mail", "alertmanager"]
     server: Annotated[str, "The host, with its port if one was given. A URL's path is not shown."]
     to: Annotated[list[str], "The recipients of mail."]
+    warnings: NotRequired[list[str]]
+    """Only when it is added: the nodes that cannot connect to it, or were not tried."""
 
 
 class StoredAlertReceiverList(TypedDict):

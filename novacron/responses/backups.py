@@ -17,6 +17,7 @@ class AddedBackupTarget(BackupTarget):
     """A backup target that was added."""
 
     created: Annotated[bool, "Whether the location had no repository before."]
+    warnings: NotRequired[Annotated[list[str], "The nodes that cannot use it, or were not tried."]]
 
 
 class BackupTargetList(TypedDict):
@@ -153,6 +154,8 @@ class BackupSchedule(TypedDict):
     may_delete: NotRequired[bool]
     """False if it keeps all backups whatever it says, as its project lacks delete-backups."""
     vms_by_id: NotRequired[Annotated[dict[VmId, str], "The names of `vms`, by the VMs' ids."]]
+    warnings: NotRequired[list[str]]
+    """Only when it is saved or resumed: the nodes that cannot use its target, or were not tried."""
 
 
 class BackupScheduleList(TypedDict):

@@ -1,6 +1,6 @@
 """Responses about sources, which are other hypervisors, and about imports from them."""
 
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 from novacron.responses.imports import ImportPlan
 
@@ -49,6 +49,8 @@ class Source(TypedDict):
     created_at: float
     imports: list[SourceImport]
     login: Annotated[SourceLogin | None, "Null unless this call has tried it."]
+    warnings: NotRequired[list[str]]
+    """Only after a login that works: the other nodes that cannot log in, or were not tried."""
 
 
 class SourceList(TypedDict):

@@ -416,6 +416,8 @@ class Pool(TypedDict):
     fence_risk: NotRequired[Annotated[str, "Without a fence, the risk and its remedy; else empty."]]
     full_size: NotRequired[bool]
     """Present and true if each disk and snapshot takes its full size from the start."""
+    warnings: NotRequired[list[str]]
+    """Only when it is added: the nodes that cannot use a Ceph pool, or where the file locks of a shared directory do not work or were not tested."""
 
 
 class PoolLockResult(TypedDict):
@@ -432,8 +434,6 @@ class AddedPool(Pool):
 
     notes: Annotated[list[str], "A sentence about each node that does not use it yet."]
     locks: NotRequired[Annotated[list[PoolLockResult], "The test of file locks, for each node."]]
-    warnings: NotRequired[list[str]]
-    """Where file locks do not work or were not tested, and what to do."""
 
 
 class AddedLvmPool(Pool):

@@ -185,6 +185,7 @@ def test_the_constructor_names_its_dependencies_by_type() -> None:
         "identity",
         "data",
         "state",
+        "access",
     ]
     assert hints["network"] is Network
     assert hints["settings"] is MonitoringSettings

@@ -58,9 +58,12 @@ class Alerts(Group):
         self, caller: Caller, request: AddAlertReceiver
     ) -> responses.StoredAlertReceiver:
         """Add a receiver to which every node sends its alerts, or replace the one with that name.
-        It is stored encrypted. No field is read as a reference to a file."""
+        It is stored encrypted. No field is read as a reference to a file. Every node then connects
+        to it, but sends no alert."""
         added = await self._receiver_store().add(request)
         caller.facts.update(name=added["name"], kind=added["kind"], server=added["server"])
+        if (monitoring := self._services.monitoring) is not None:
+            added["warnings"] = await monitoring.try_receiver(added["name"])
         return added
 
     @operation("alert.receiver.remove", "DELETE /alerts/receivers/{receiver}")

@@ -141,8 +141,11 @@ class BackupAdministration(Group):
         self, caller: Caller, request: requests.AddBackupTarget
     ) -> responses.AddedBackupTarget:
         """Add a restic repository as a backup target of all nodes, and create it if there is none.
-        Adding the same name and location again updates its secrets."""
-        return await (await self._use(Backups)).targets.add(request)
+        Adding the same name and location again updates its secrets. Every node then tries it."""
+        backups = await self._use(Backups)
+        added = await backups.targets.add(request)
+        added["warnings"] = await backups.probes.warnings(added["name"])
+        return added
 
     @operation("backup.target.remove", f"DELETE {_TARGET}")
     @closed()
@@ -185,7 +188,18 @@ class BackupAdministration(Group):
         only if the project allows `delete-backups`."""
         if not _is_administrator(caller):
             request = request.model_copy(update={"by_members": True})
-        return await (await self._use(Backups)).schedules.set(request)
+        saved = await (await self._use(Backups)).schedules.set(request)
+        return await self._with_target_tried(caller, saved)
+
+    async def _with_target_tried(
+        self, caller: Caller, schedule: responses.BackupSchedule
+    ) -> responses.BackupSchedule:
+        """Add which nodes cannot use the schedule's target. Its VMs may migrate to any of them."""
+        if not schedule["paused"]:
+            probes, is_shown = (await self._use(Backups)).probes, _is_administrator(caller)
+            if warnings := await probes.warnings(schedule["target"], with_causes=is_shown):
+                schedule["warnings"] = warnings
+        return schedule
 
     @operation("backup.schedule.read", "GET /backup-schedules/{schedule}", action="backup.read")
     @members("schedule:new by_members", shows="backup_schedule")
@@ -223,7 +237,8 @@ class BackupAdministration(Group):
             (await self._use(Backups)).schedules,
             _means_members(caller, request),
         )
-        return await schedules.set_paused(request.schedule, False, by_members=by_members)
+        resumed = await schedules.set_paused(request.schedule, False, by_members=by_members)
+        return await self._with_target_tried(caller, resumed)
 
     @operation("backup.schedule.delete", "DELETE /backup-schedules/{schedule}")
     @members("schedule:new by_members")

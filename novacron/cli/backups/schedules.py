@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from novacron.cli.backups.targets import chosen_target, target_option
 from novacron.cli.calls import quote_segment
 from novacron.cli.client import NodeClient, client_for
+from novacron.cli.cluster_wide import format_warnings
 from novacron.cli.command import CONNECTED_NODE, Command
 from novacron.cli.current_project import shortener, typed_name
 from novacron.cli.options import DRY_RUN, Option, argument, flag, option
@@ -102,7 +103,9 @@ def run(args: argparse.Namespace) -> int:
         request = settings | {"name": args.name, "target": chosen_target(client, args)}
         request |= {"by_members": True} if by_members else {}
         response: responses.BackupSchedule = client.post("backup-schedules", request)
-        return print_result(args, response, _as_text(client, [response]))
+        return print_result(
+            args, response, _as_text(client, [response]) + format_warnings(response)
+        )
     listing: responses.BackupScheduleList = client.get("backup-schedules")
     schedules = [one for one in listing["schedules"] if one.get("by_members") or not by_members]
     if args.name not in (None, "list"):
@@ -132,7 +135,7 @@ def _pause_or_resume(args: argparse.Namespace, *, has_options: bool) -> int:
     response: responses.BackupSchedule = client.post(
         path, {"by_members": True} if _means_members(client, args, args.subject) else {}
     )
-    return print_result(args, response, _as_text(client, [response]))
+    return print_result(args, response, _as_text(client, [response]) + format_warnings(response))
 
 
 def _as_text(client: NodeClient, schedules: Sequence[responses.BackupSchedule]) -> str:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, cast
 
 from novacron.cli.calls import Call, Columns, Start, quote_segment
 from novacron.cli.client import NodeClient
+from novacron.cli.cluster_wide import format_warnings
 from novacron.cli.command import CONNECTED_NODE, Command, Group
 from novacron.cli.options import DRY_RUN, TASK, Option, argument, option
 from novacron.cli.output.progress import format_size
@@ -70,7 +71,7 @@ def _format_added(args: argparse.Namespace, added: responses.AddedBackupTarget) 
     kind = "a new" if added["created"] else "the existing"
     text = f"added {cell(added['name'])}, {kind} repository at {cell(added['location'])}"
     advice = "\nkeep a copy of its password outside the cluster" if added["created"] else ""
-    return text + advice
+    return text + advice + format_warnings(added)
 
 
 def _format_removed(args: argparse.Namespace, removed: responses.Deleted) -> str:

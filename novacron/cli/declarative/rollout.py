@@ -149,6 +149,7 @@ def _remarks(response: Any) -> Iterator[str]:
     yield result.get("warning", "")
     yield from protected.get("warnings", ()) if "protection" in response else ()
     yield from schedule.get("problems", ())
+    yield from schedule.get("warnings", ()) if "next_run_at" in response else ()
     nodes = (one for one in network.get("nodes", ()) if one.get("why"))
     yield from (f"{one['name']}: {one['why']}" for one in nodes)
     yield from map(describe_undo, result.get("trash", ()))

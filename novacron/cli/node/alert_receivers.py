@@ -6,6 +6,7 @@ import argparse
 from typing import TYPE_CHECKING
 
 from novacron.cli.calls import Call, Columns
+from novacron.cli.cluster_wide import format_warnings
 from novacron.cli.command import Command, Group
 from novacron.cli.options import Option, argument, one_of, option, section
 from novacron.cli.output.tables import cell
@@ -47,7 +48,7 @@ def _new_receiver(args: argparse.Namespace) -> dict[str, object]:
 
 def _format_added(args: argparse.Namespace, added: responses.StoredAlertReceiver) -> str:
     text = f"added {added['name']}, {added['kind']} at {added['server']}"
-    return f"{cell(text)}\ntry it with `novacron alerts test`"
+    return f"{cell(text)}{format_warnings(added)}\ntry it with `novacron alerts test`"
 
 
 def _row(receiver: responses.StoredAlertReceiver) -> list[object]:

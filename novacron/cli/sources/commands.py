@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from novacron.cli.calls import Call
 from novacron.cli.client import client_for
+from novacron.cli.cluster_wide import format_warnings
 from novacron.cli.command import CONNECTED_NODE, Command, Group
 from novacron.cli.options import argument, flag, one_of, option
 from novacron.cli.output.progress import format_size
@@ -85,6 +86,7 @@ def _format_saved(verb: str, source: responses.Source, *, has_new_key: bool) -> 
         yield f"then list its VMs with `novacron source list {name}`"
     elif login and not login["works"]:
         yield f"the login fails: {cell(login['problem'])}"
+    yield from format_warnings(source).splitlines()[1:]
 
 
 def list_sources(args: argparse.Namespace) -> int:
@@ -154,7 +156,7 @@ def _format_source(source: responses.Source) -> Iterator[str]:
     }
     if login := source["login"]:
         facts["login"] = "works" if login["works"] else f"fails: {login['problem']}"
-    yield pairs(facts)
+    yield pairs(facts) + format_warnings(source)
     if key := source["public_key"]:
         # On a line of its own, which no terminal's width wraps for whoever copies it.
         yield from format_section(f"line for {cell(source['authorized_keys_file'])}", [key])

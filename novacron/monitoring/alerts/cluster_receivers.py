@@ -60,6 +60,9 @@ class UnusableReceiver(AlertReceiver):
     def leave_out(self, served: Collection[Destination]) -> bool:
         return True
 
+    async def probe(self) -> None:
+        raise self.cause.with_traceback(None)
+
     async def _deliver_alerts(self, alerts: Sequence[Alert]) -> None:
         raise self.cause.with_traceback(None)
 
@@ -115,6 +118,13 @@ class ClusterReceivers:
         async with trio.open_nursery() as nursery:
             for record in self._cluster.view(RECEIVERS).values():
                 nursery.start_soon(self._cluster.started_secrets.fetch_key, record.sealed)
+
+    async def probe(self, name: str) -> None:
+        """Connect to a receiver that may just have been stored. Raises NovaCronError."""
+        record, _ = await (await self._cluster.start()).read(RECEIVERS, name)
+        if record is not None:
+            await self._cluster.started_secrets.fetch_key(record.sealed)
+            await self._receiver_for(name, record).probe()
 
     async def beside(self, configured: Sequence[AlertReceiver]) -> list[AlertReceiver]:
         """Return the current receivers, without what the *configured* ones or each other serve."""

@@ -142,6 +142,10 @@ class AlertReceiver(ABC):
         return not self._failure
 
     @abstractmethod
+    async def probe(self) -> None:
+        """Go as far as possible without sending an alert. Raises as a delivery does."""
+
+    @abstractmethod
     async def _deliver_alerts(self, alerts: Sequence[Alert]) -> None: ...
 
     def _alert_to_json(self, alert: Alert, ends_at: str) -> JsonObject:
@@ -165,6 +169,9 @@ class HttpReceiver(AlertReceiver):
 
     def destinations(self) -> set[Destination]:
         return {(self.kind, *self._endpoint.destination())}
+
+    async def probe(self) -> None:
+        await self._endpoint.probe()
 
 
 class Webhook(HttpReceiver):
@@ -254,6 +261,9 @@ class MailReceiver(AlertReceiver):
     def _configuration_key(self, field: str) -> str:
         return "" if self.name else f"monitoring.alerts.mail.{field}"
 
+    async def probe(self) -> None:
+        await self._deliver_alerts(())
+
     async def _deliver_alerts(self, alerts: Sequence[Alert]) -> None:
         server, key = self._mail.server, self._configuration_key("server")
         send = partial(trio.to_thread.run_sync, self._send_mail, alerts, abandon_on_cancel=True)
@@ -291,6 +301,8 @@ class MailReceiver(AlertReceiver):
                     smtp.starttls(context=tls)
                 if mail.user:
                     smtp.login(mail.user, self._read_password())
+                if not alerts:
+                    return
                 # Not a failure: a retry would send the other recipients duplicates.
                 for address in smtp.send_message(self._compose_alert_email(alerts)):
                     log.warning("mail server %s rejected recipient %s", mail.server, address)

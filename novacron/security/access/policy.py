@@ -360,6 +360,10 @@ RULES: dict[str, Rule] = {
     # Whether a node can use a backup target, and whether a restic of its own holds a lock there.
     "backup.probe": Rule(None, node=True),
     "backup.lock_holders": Rule(None, node=True),
+    # Whether a node can use a Ceph pool, a source or an alert receiver that the cluster has stored.
+    "ceph.try": Rule(None, node=True),
+    "source.try": Rule(None, node=True),
+    "alert.try": Rule(None, node=True),
     # What a node has of a project that is about to be deleted.
     "project.contents": Rule(None, node=True),
     # Between the nodes of this cluster: a node that is connected to another site relays for others.

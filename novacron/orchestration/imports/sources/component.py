@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 class Sources(Feature["SourceServices"]):
     name: ClassVar[str] = "sources"
     loads: ClassVar[Loads] = Loads.AFTER_READY
+    peer_calls: ClassVar[tuple[str, ...]] = ("source.try",)
 
     def __init__(
         self,

@@ -11,6 +11,9 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.peer_calls import PeerCall
+from novacron.orchestration.frame.peers import Peers
+from novacron.orchestration.frame.setting_trials import SettingTrials, Trial, TrySetting
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.imports.sources.records import IMPORTS, SOURCES, Import, Source
 from novacron.orchestration.imports.sources.requests import (
@@ -32,10 +35,14 @@ if TYPE_CHECKING:
     from novacron import responses
 
 _SECRETS = {"private_key", "password"}
+TRY_SOURCE = PeerCall("source.try", TrySetting, Trial)
+MAX_PARALLEL_LOGINS = 8
+"""By default, sshd drops connections once ten have not logged in yet."""
 
 
 class SourceRegistry:
-    def __init__(self, cluster: ClusterRecords, inventory: Inventory) -> None:
+    def __init__(self, cluster: ClusterRecords, inventory: Inventory, peers: Peers) -> None:
+        self._trials = SettingTrials(peers, TRY_SOURCE, self._try_here, at_once=MAX_PARALLEL_LOGINS)
         self._inventory = inventory
         self._cluster = cluster
 
@@ -72,7 +79,7 @@ class SourceRegistry:
             await _log_in(await self._unseal(source))
         except NovaCronError as exc:
             return self._view(source, {"works": False, "problem": str(exc)})
-        return self._view(source, _works())
+        return await self._view_after_login(source)
 
     async def scan(self, request: ScanSourceHost) -> responses.SourceHostKey:
         _, host, port = keys.parse_destination(request.address)
@@ -107,7 +114,7 @@ class SourceRegistry:
             await _log_in(address)
         source = await self._seal(name, address, clock.wall())
         await collections.update(SOURCES, name, create)
-        return self._view(source, _works() if has_credentials else None)
+        return await self._view_after_login(source) if has_credentials else self._view(source)
 
     async def edit(self, request: EditSource) -> responses.Source:
         """Change a source. Unless it gets a generated key, the result must be able to log in."""
@@ -145,7 +152,7 @@ class SourceRegistry:
             return after
 
         await collections.update(SOURCES, name, replace)
-        return self._view(after, None if request.generate_key else _works())
+        return self._view(after) if request.generate_key else await self._view_after_login(after)
 
     async def remove(self, request: RemoveSource) -> responses.Deleted:
         name = (await self.find(request.source)).name
@@ -172,6 +179,16 @@ class SourceRegistry:
                 remedy="try again",
             )
         return {"deleted": name}
+
+    async def _view_after_login(self, source: Source) -> responses.Source:
+        """Have the other nodes log in too. A login that fails here could lock the account."""
+        view = self._view(source, {"works": True, "problem": ""})
+        view["warnings"] = await self._trials.run(source.name, f"source {source.name}")
+        return view
+
+    async def _try_here(self, name: str) -> None:
+        await (await self._cluster.start()).read(SOURCES, name)  # The replica may lag.
+        await _log_in(await self.address(name))
 
     async def _seal(self, name: str, address: Address, created_at: float) -> Source:
         secrets = await self._cluster.secrets()
@@ -231,10 +248,6 @@ async def _read_credentials(private_key: str, password: str) -> dict[str, str]:
 async def _log_in(address: Address) -> None:
     async with connect(address) as driver:
         await driver.check()
-
-
-def _works() -> responses.SourceLogin:
-    return {"works": True, "problem": ""}
 
 
 def _pending(records: Iterable[Import], source: str) -> list[Import]:

@@ -41,7 +41,7 @@ class SourceServices(FeatureServices):
         self.foreign_imports = ForeignImports(
             host, reservations, images.imports, scheduling.scheduler.common_platform
         )
-        self.registry = registry = SourceRegistry(cluster, host.inventory)
+        self.registry = registry = SourceRegistry(cluster, host.inventory, context.peers)
         self.originals = originals = Originals(host, cluster, nodes.neighbours, registry)
         self.copies = copies = ImportCopies(host, Fence(context.hooks), originals)
         planner = Planner(host, cluster, self.foreign_imports, originals)

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 class Ceph(Feature["CephServices"]):
     name: ClassVar[str] = "ceph"
     loads: ClassVar[Loads] = Loads.AFTER_READY
+    peer_calls: ClassVar[tuple[str, ...]] = ("ceph.try",)
 
     def __init__(
         self,

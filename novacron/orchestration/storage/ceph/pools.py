@@ -20,6 +20,9 @@ from novacron.cluster.state.store import Put
 from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.frame.controller import Controller
+from novacron.orchestration.frame.peer_calls import PeerCall
+from novacron.orchestration.frame.peers import Peers
+from novacron.orchestration.frame.setting_trials import SettingTrials, Trial, TrySetting
 from novacron.orchestration.storage.ceph.requests import AddPool, RemovePool
 from novacron.orchestration.storage.pools import PoolService
 from novacron.vm.errors import VmConflictError, VmNotFoundError
@@ -75,6 +78,7 @@ CEPH_POOLS = _CephPools(
         _describe_omitted,
     ),
 )
+TRY_POOL = PeerCall("ceph.try", TrySetting, Trial)
 _CONTENTS = {"machines": "VMs", "images": "images", "trash": "trash entries"}
 
 
@@ -85,7 +89,9 @@ class CephPools:
         saved: SavedRbdPools,
         service: PoolService,
         pools_of_peers: Callable[[], Container[str]],
+        peers: Peers,
     ) -> None:
+        self._trials = SettingTrials(peers, TRY_POOL, self._try_here)
         self._cluster = cluster
         self._saved = saved
         self._service = service
@@ -134,7 +140,22 @@ class CephPools:
 
         await collections.update(CEPH_POOLS, name, replace)
         await self._saved.save(name, settings)
-        return await self._service.describe_pool(self._saved.servers[name].pool)
+        added = await self._service.describe_pool(self._saved.servers[name].pool)
+        added["warnings"] = await self._trials.run(name, f"pool {name}")
+        return added
+
+    async def _try_here(self, name: str) -> None:
+        record, _ = await (await self._cluster.start()).read(CEPH_POOLS, name)
+        if record is None or record.settings is None:
+            return  # It was removed meanwhile.
+        if self._saved.is_directory_pool(name):
+            raise VmConflictError(
+                f"an LVM or directory pool has the name {name}",
+                remedy="remove one of the two pools",
+            )
+        await self._adopt(name, record)
+        if (server := self._saved.servers.get(name)) is not None:
+            await server.probe()
 
     async def remove(self, request: RemovePool) -> responses.Deleted:
         if (server := self._saved.servers.get(request.pool)) is None:

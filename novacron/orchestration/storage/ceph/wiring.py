@@ -24,7 +24,9 @@ class CephServices(FeatureServices):
         nodes: NodeServices,
         storage: StorageServices,
     ) -> None:
-        self.pools = CephPools(context.cluster, saved, storage.pools, nodes.neighbours.pool_names)
+        self.pools = CephPools(
+            context.cluster, saved, storage.pools, nodes.neighbours.pool_names, context.peers
+        )
         self.blocklist_renewal = BlocklistRenewal(host.pools, saved)
 
     def background_work(self) -> Sequence[BackgroundWork]:

@@ -17,6 +17,7 @@ NOT_CALLED = {
     "node.address.set": "moves the node's listeners",
     "cluster.data_network.set": "moves the node's listeners",
     **dict.fromkeys(("source.scan", "source.add", "source.edit"), "connects to the given host"),
+    "alert.receiver.add": "connects to the given host",
     "ml.train": "computes for as long as its traces ask",
     **dict.fromkeys(("vm.start", "vm.restart", "node.doctor", "cluster.test"), _BOOTS),
 }
@@ -54,7 +55,6 @@ PLAUSIBLE: dict[str, dict[str, object]] = {
     "backup.restore": {"name": "restored"},
     "vm.firewall.add": {"traffic": "tcp:22"},
     "backup.schedule.set": {"at": "02:00", "tags": ["none"]},
-    "alert.receiver.add": {"kind": "webhook", "url": "http://127.0.0.1:1/"},
 }
 """Fields of aimed requests, for operations that refuse nearly all that their schema admits."""
 

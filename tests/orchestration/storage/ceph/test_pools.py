@@ -458,6 +458,17 @@ async def test_a_stopped_vm_migrates_and_outlives_the_removal_of_its_pool(pair, 
     assert await mebibytes(b) == [1, 0, 0]
 
 
+async def test_a_node_that_cannot_use_a_new_pool_is_named(pair, ceph, monkeypatch):
+    async def unreachable():
+        raise VmError("cannot use pool fast", why="no route to the monitors")
+
+    a, b = pair
+    assert (await a.ceph.add(AddPool(**ceph.request())))["warnings"] == []
+    monkeypatch.setattr(b.rbd_pools.servers["fast"], "probe", unreachable)
+    [warning] = (await a.ceph.add(AddPool(**ceph.request())))["warnings"]
+    assert "b cannot use pool fast: no route to the monitors" in warning
+
+
 async def test_mistakes_are_named(pair, ceph):
     a, _ = pair
     good = ceph.request("second")

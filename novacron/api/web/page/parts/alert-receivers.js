@@ -6,6 +6,7 @@ import { h } from "./dom.js";
 import { dateTime, parseList, someOf } from "./format.js";
 import { confirm, field, openForm, openOnce, pair, select, showResult, textOrFile } from "./forms.js";
 import { administersCluster } from "./host-actions.js";
+import { withTrial } from "./notices.js";
 import { operatesCluster } from "./projects.js";
 import { table } from "./table.js";
 import { actionButton, badge, errorBanner, note, row } from "./widgets.js";
@@ -49,7 +50,7 @@ function openReceiverForm(stored, replaced) {
     if (!replaced && stored.some(({ name }) => name.toLowerCase() === request.name?.toLowerCase())) {
       throw new Error(`A receiver named ${request.name} exists. Choose another name, or Replace beside that receiver.`);
     }
-    return post("/alerts/receivers", request);
+    return withTrial(`Receiver ${request.name}`, post("/alerts/receivers", request));
   });
 }
 

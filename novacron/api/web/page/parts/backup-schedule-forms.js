@@ -5,6 +5,7 @@ import { mayDeleteBackups } from "./backup-forms.js";
 import { h } from "./dom.js";
 import { parseList } from "./format.js";
 import { checkbox, confirm, field, openForm, openOnce, pair, select, tagsField } from "./forms.js";
+import { withTrial } from "./notices.js";
 import { DEFAULT_PROJECT, loadProjects, projectNames, projectOf, qualifiedName, shortName, targetProject, typedName } from "./projects.js";
 import { actionButton, note } from "./widgets.js";
 
@@ -68,7 +69,7 @@ async function openScheduleForm(old, preset) {
   const { form } = openForm(old ? `Edit ${scheduleName(old.name)}` : "Create schedule", "Save", fields, ({ by_members, ...request }) => {
     if (!old) checkNameIsFree(schedules, request.name, Boolean(by_members) || !isAdmin());
     const all = !request.vms?.length && !request.tags?.length;
-    return post("/backup-schedules", { all, ...hiddenRetention(old, form), ...whose(old ?? { by_members }), ...request });
+    return withTrial("Save schedule", post("/backup-schedules", { all, ...hiddenRetention(old, form), ...whose(old ?? { by_members }), ...request }));
   });
 }
 
@@ -107,7 +108,7 @@ function pause(one) {
 function resume(one) {
   const deletion = one.may_delete === false ? "" : `, and then deletes its expired backups in ${one.target}`;
   const consequence = h("p", {}, `It catches up on missed runs at once${deletion}.`);
-  openForm(`Resume ${scheduleName(one.name)}`, "Resume", consequence, () => post(path`/backup-schedules/${sentName(one)}/resume`, whose(one)));
+  openForm(`Resume ${scheduleName(one.name)}`, "Resume", consequence, () => withTrial("Resume schedule", post(path`/backup-schedules/${sentName(one)}/resume`, whose(one))));
 }
 
 /** Render what the user may do with a schedule: nothing with an administrator's, unless they are one. */

@@ -42,6 +42,13 @@ export function openNotification(title) {
   };
 }
 
+/** Await the `request` that saves a setting of the cluster, and name the nodes that cannot use it. */
+export async function withTrial(title, request) {
+  const saved = await request;
+  if (saved.warnings?.length) openNotification(title)("done", saved.warnings.map((text) => warning(text)));
+  return saved;
+}
+
 export const bulletBanner = (tone, title, texts) =>
   texts?.length > 0 && h("div", { class: `banner ${tone}` }, title, h("ul", {}, texts.map((one) => h("li", {}, withCommands(one)))));
 

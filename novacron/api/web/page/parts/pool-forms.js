@@ -5,7 +5,7 @@ import { openCheckedForm } from "./checked-form.js";
 import { h } from "./dom.js";
 import { bytes } from "./format.js";
 import { checkbox, confirm, field, nameField, openForm, pair, textOrFile } from "./forms.js";
-import { openNotification } from "./notices.js";
+import { openNotification, withTrial } from "./notices.js";
 import { note, warning } from "./widgets.js";
 
 const MAX_LOSSES_SHOWN = 200;
@@ -23,7 +23,7 @@ export function addCephPool() {
     textOrFile("Keyring", "keyring", "Load the keyring from a file", "Use a key that is limited to this pool"),
     field("Ceph user", "ceph_user", { hint: "Empty: the keyring's only one" }),
   ];
-  openForm("Add Ceph pool", "Add", fields, (request) => post("/pools", request));
+  openForm("Add Ceph pool", "Add", fields, (request) => withTrial("Add Ceph pool", post("/pools", request)));
 }
 
 function parseDirectory(text) {

@@ -3,6 +3,7 @@
 import { call, path, post } from "./api.js";
 import { h, update } from "./dom.js";
 import { checkbox, field, openForm, pair, select, STAY_OPEN, textOrFile } from "./forms.js";
+import { withTrial } from "./notices.js";
 import { facts, note } from "./widgets.js";
 
 export const KINDS = { libvirt: "libvirt", proxmox: "Proxmox VE (preview)", esxi: "ESXi (preview)" };
@@ -67,7 +68,7 @@ export function addSource() {
   const fields = [pair(name, select("Hypervisor", "kind", Object.entries(KINDS), "libvirt")), addressField(), credentialFields()];
   openConfirmingForm("Add source", "Add", fields, {
     async submit({ credentials, ...request }) {
-      const source = await post("/sources", request);
+      const source = await withTrial("Add source", post("/sources", request));
       location.hash = path`/sources/${source.name}`;
     },
   });
@@ -80,7 +81,7 @@ export function editSource(source, changed) {
     kind: source.kind,
     needsKey: (values) => values.new_host_key,
     async submit({ credentials, new_host_key, ...request }) {
-      await call("PATCH", path`/sources/${source.name}`, { ...request, generate_key: credentials === "generate" });
+      await withTrial(`Source ${source.name}`, call("PATCH", path`/sources/${source.name}`, { ...request, generate_key: credentials === "generate" }));
       changed();
     },
   });

@@ -9,6 +9,7 @@ import { h } from "../parts/dom.js";
 import { bytes, dateTime, MAX_NAMED } from "../parts/format.js";
 import { confirm, field, nameField, openForm, pair } from "../parts/forms.js";
 import { adminButton } from "../parts/network-forms.js";
+import { withTrial } from "../parts/notices.js";
 import { isMember, shortName } from "../parts/projects.js";
 import { Listing, table } from "../parts/table.js";
 import { actionButton, badge, link, note, warning } from "../parts/widgets.js";
@@ -32,7 +33,7 @@ function addTarget() {
     ),
     section("SFTP", field("Private key", "ssh_key", KEY), field("Host key", "ssh_known_hosts", { ...KEY, hint: "As ssh-keyscan prints it" })),
   ];
-  openForm("Add backup target", "Add", fields, (request) => post("/backup-targets", request));
+  openForm("Add backup target", "Add", fields, (request) => withTrial("Add backup target", post("/backup-targets", request)));
 }
 
 const removeTarget = ({ name }) =>
