@@ -94,6 +94,16 @@ def format_size(size: int) -> str:
     return f"{value:.4g} {unit}"
 
 
+def format_span(seconds: float) -> str:
+    """Format an interval or an age in its two largest units, such as 5 min or 1 d 2 h."""
+    left, parts = max(0, round(seconds)), []
+    for unit, size in (("d", 86400), ("h", 3600), ("min", 60), ("s", 1)):
+        count, left = divmod(left, size)
+        if count or parts:
+            parts.append(f"{count} {unit}" if count else "")
+    return " ".join(filter(None, parts[:2])) or "0 s"
+
+
 def format_count(number: int, noun: str) -> str:
     """Format a number with a noun whose plural ends in s, such as 1 file or 2 files."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"

@@ -95,6 +95,7 @@ class Member:
             node_id=name,
             store=StateClient(name, lambda: [cluster.state] if self.has_quorum else []),
             external=cluster.failover,
+            lacks_quorum=False,
             mode=SimpleNamespace(forced=True, gossip_reason="there are no voters"),
             in_cluster=trio.Event(),
             network=SimpleNamespace(

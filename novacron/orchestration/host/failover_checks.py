@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
 
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.volumes import owned_pools, volumes_of
+
+if TYPE_CHECKING:
+    from novacron import responses
+
+REPLICA_GRACE_SECONDS: Final = 300.0
+"""Beyond two intervals, as in the alert NovaCronReplicaBehind."""
 
 
 def failover_blocker(vm: Vm, images: Mapping[str, Image], pools: Iterable[Pool]) -> str:
@@ -51,6 +58,22 @@ def notes_on_protection(vm: Vm, images: Mapping[str, Image], pools: Sequence[Poo
         return [f"{exc.what}, so it gets no replica"]
     why = failover_blocker(vm, images, pools) if vm.on_node_loss == "restart" else ""
     return [f"{vm.name} cannot fail over: {why}"] if why else []
+
+
+def keeps_quorum(voters: Collection[str], without: Collection[str]) -> bool:
+    return 2 * sum(one not in without for one in voters) > len(voters)
+
+
+def why_replica_behind(
+    replica: responses.ReplicaView, interval_seconds: float, down_nodes: Collection[str], now: float
+) -> str:
+    """Return why a listed replica is not current, or an empty string. *down_nodes* are names."""
+    if replica["why"]:
+        return replica["why"]
+    if replica["node"] in down_nodes:
+        return f"it is on {replica['node']}, which is unreachable"
+    is_old = now - (replica["copied_at"] or 0.0) > 2 * interval_seconds + REPLICA_GRACE_SECONDS
+    return "it is more than two intervals old" if is_old else ""
 
 
 def fencing_gaps(hypervisor: str, fences: Collection[str]) -> list[str]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Literal, Protocol
 
+from novacron.parsing.project_names import project_of
 from novacron.record import Record
 from novacron.units import VmId
 
@@ -87,12 +88,23 @@ class Change(Record):
     """Raises what the operation would refuse with, by the same code. Only a dry run calls it."""
 
 
+class FailoverOutcome(Record):
+    node: str = ""
+    """Name of the node that would take the VM over."""
+    why: str = ""
+    """Why no node would."""
+
+
 class Scene(Protocol):
     """The VMs and the cluster's records as they are, or as a change would leave them."""
 
     @property
     def change(self) -> Change:
         """Empty for the present."""
+
+    @property
+    def forecast(self) -> Mapping[VmId, FailoverOutcome]:
+        """Where VMs would fail over, if the reader has just had all nodes asked; else empty."""
 
     def vm(self, id: VmId) -> PlacedVm | None: ...
 
@@ -102,8 +114,29 @@ class Scene(Protocol):
     def related(self, vm: Vm, name: str) -> PlacedVm | None:
         """Return the VM that *name* means in the start order or an affinity of *vm*."""
 
+    def avoiding(self, vm: Vm) -> list[PlacedVm]:
+        """Return the VMs whose ``away_from`` means *vm*."""
+
     def view(self, records: collection.Collection[collection.T]) -> Mapping[str, collection.T]:
         """Like the cluster's view, never keep it across ``await``."""
+
+
+def promise_about(
+    scene: Scene, vm: Vm, name: str, kind: responses.PromiseKind, title: str
+) -> tuple[Promise, PlacedVm | None]:
+    """Return a promise that *vm* makes of the VM *name*, and that VM. It fails without one."""
+    other, id = scene.related(vm, name), vm.related_ids.get(name)
+    subject = other.spec.name if other else name
+    # The present name, unlike the id, is also that of a VM which a change creates or replaces.
+    now = scene.present(id) if id else None
+    is_bound = now is not None and project_of(now.spec.name) == project_of(name)
+    key = now.spec.name if now and is_bound else name
+    promise = Promise(kind, f"{title} {subject}", subject, key.lower())
+    if other is None:
+        option = {"start_order": "after"}.get(kind, kind.replace("_", "-"))
+        remedy = f"restore or create {name}, or change `novacron vm edit {vm.name} --{option}`"
+        promise = promise._replace(why=f"there is no VM {name}", remedy=remedy)
+    return promise, other
 
 
 PromisePart = Callable[[Scene, PlacedVm], Awaitable[Iterable[Promise]]]

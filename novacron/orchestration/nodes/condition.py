@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, Literal
 
 from novacron.component import JsonObject
+from novacron.orchestration.host.failover_checks import keeps_quorum, why_replica_behind
 from novacron.parsing.text import format_size
 from novacron.record import Record
 
@@ -26,8 +27,6 @@ WORST_FIRST: Final[Sequence[responses.ConditionState]] = (
 """What was not checked may be critical, so it ranks above a warning."""
 FILLING_FRACTION: Final = 0.1
 """Of the size that is still free, as in the alert NovaCronPoolFilling."""
-REPLICA_GRACE_SECONDS: Final = 300.0
-"""Beyond two intervals, as in the alert NovaCronReplicaBehind."""
 MAX_NAMES: Final = 5
 _DISK_ERROR: Final = "I/O error on "
 _HARMLESS_PAUSE: Final = "the guest suspended itself"
@@ -139,7 +138,7 @@ def with_quorum_exposure(
     vms: Sequence[responses.VmSummary], voters: Collection[str], without: Collection[str]
 ) -> Sequence[responses.VmSummary]:
     """Mark the fail-over *vms* as exposed if the *voters* have no quorum *without* those nodes."""
-    if 2 * sum(one not in without for one in voters) > len(voters):
+    if keeps_quorum(voters, without):
         return vms
     why = "the other voters would have no quorum without this node"
     return [
@@ -196,15 +195,9 @@ def _vm_faults(
         yield Reason("vm.rollback", "warning", f"blocked: {vm['pending_rollback']}")
     if vm["exposed"]:
         yield Reason("vm.no_failover", "warning", f"without fail-over: {vm['exposed']}")
-    if replica := vm["replica"]:
-        limit_seconds = 2 * (vm["replicate_seconds"] or 0) + REPLICA_GRACE_SECONDS
-        why = replica["why"]
-        if not why and replica["node"] in down_nodes:
-            why = f"it is on {replica['node']}, which is unreachable"
-        if not why and now - (replica["copied_at"] or 0.0) > limit_seconds:
-            why = "it is more than two intervals old"
-        if why:
-            yield Reason("vm.no_replica", "warning", f"without a current replica: {why}")
+    replica, interval_seconds = vm["replica"], vm["replicate_seconds"] or 0
+    if replica and (why := why_replica_behind(replica, interval_seconds, down_nodes, now)):
+        yield Reason("vm.no_replica", "warning", f"without a current replica: {why}")
 
 
 def alert_reasons(firing: Iterable[tuple[str, str, str]]) -> Iterator[Reason]:

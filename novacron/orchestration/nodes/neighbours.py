@@ -25,6 +25,7 @@ from novacron.orchestration.nodes.vm_list import VmList
 from novacron.pacing import clock
 from novacron.record import Record
 from novacron.tasks.references import MIN_ID_PREFIX_LENGTH
+from novacron.units import VmId
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 
 if TYPE_CHECKING:
@@ -168,6 +169,10 @@ class Neighbours:
         if projects is not None:
             found = [one._replace(vms=one.vms.of_projects(projects)) for one in found]
         return sorted(found, key=lambda one: (one.node.name.lower(), one.node.id))
+
+    def last_listed(self, node: str, id: VmId) -> responses.VmSummary | None:
+        """Return the entry of a VM in the last report of *node*, if that has one."""
+        return self._known[node].vms.get(id) if node in self._known else None
 
     def why_down(self, id: str) -> str:
         """Return why a node is known to be down (no response, no session), or an empty string."""

@@ -75,6 +75,8 @@ class OwnHost:
         self._spaces: dict[str, PoolSpace] = {}
         self._vms, self._vms_number = VmList(), 0
         self._versions = ListVersions()
+        self.last_status: HostStatus | None = None
+        """For callers that must not wait for pools. Each report to the other nodes renews it."""
 
     async def report(self, query: HostQuery) -> HostReport:
         """Build this node's response to a peer's query for its host status and VMs."""
@@ -143,7 +145,7 @@ class OwnHost:
                     nursery.start_soon(self._measure_pool_space, pool)
         pci_free = await self._hypervisor.pci.count_free()
         load, vm_loads = meter.report() if (meter := self._loads.loaded) else (None, {})
-        return HostStatus(
+        self.last_status = HostStatus(
             id=self._node.id,
             name=self._node.name,
             version=__version__,
@@ -177,6 +179,7 @@ class OwnHost:
             sees=self._peers.round_trips(),
             **self._admission.view(self._power.running()),
         )
+        return self.last_status
 
     async def _measure_pool_space(self, pool: Pool) -> None:
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING
 
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.frame.controller import BackgroundWork, Loop
@@ -21,6 +22,10 @@ from novacron.orchestration.nodes.scrubs import Scrubs
 from novacron.orchestration.nodes.vm_history.service import VmHistoryService
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.vm.versions import SPEC_VERSION
+
+if TYPE_CHECKING:
+    from novacron import responses
+    from novacron.orchestration.host.promises import PlacedVm
 
 
 class NodeServices(FeatureServices):
@@ -65,6 +70,12 @@ class NodeServices(FeatureServices):
             )
             for one in self.neighbours.cached()
         ]
+
+    def listed(self, vm: PlacedVm) -> responses.VmSummary | None:
+        """Return the list entry of a VM as it is now; of another node's, the last one reported."""
+        if vm.spec.id in self._host.inventory.vms:
+            return self.local_vms.summarize([vm.spec])[0]
+        return self.neighbours.last_listed(vm.node, vm.spec.id)
 
     def is_planned_absence(self, node: str) -> bool:
         """Return whether *node* was drained, or has announced its stop without a VM to fail over."""

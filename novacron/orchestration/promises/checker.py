@@ -11,10 +11,18 @@ import trio
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
 from novacron.orchestration.frame.records.projects import PROJECTS
-from novacron.orchestration.host.promises import Change, PlacedVm, Promise, PromisePart, Scene
+from novacron.orchestration.host.promises import (
+    Change,
+    FailoverOutcome,
+    PlacedVm,
+    Promise,
+    PromisePart,
+    Scene,
+)
 from novacron.orchestration.promises.scenes import ChangedScene
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.record import Record
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron.orchestration.frame.cluster_records import ClusterRecords
@@ -47,9 +55,11 @@ class PromiseChecker:
         self._cluster = cluster
         self._parts = parts
 
-    def scene(self, change: Change | None = None) -> Scene:
+    def scene(
+        self, change: Change | None = None, forecast: Mapping[VmId, FailoverOutcome] | None = None
+    ) -> Scene:
         """Return the present, or what *change* would make of it."""
-        return ChangedScene(self._vms, self._cluster, change or Change())
+        return ChangedScene(self._vms, self._cluster, change or Change(), forecast or {})
 
     async def check(self, scene: Scene, vm: PlacedVm) -> Checked:
         """Return what was asked for *vm*, and whether each holds in *scene*."""

@@ -61,6 +61,9 @@ class Planner:
         for id, changed in change.vms.items():
             for vm in filter(None, (before.vm(id), changed)):
                 ids |= dict.fromkeys(self._vms.naming(vm.spec))
+                # It also keeps those that it avoids from failing over to its node.
+                avoided = (before.related(vm.spec, name) for name in vm.spec.away_from)
+                ids |= dict.fromkeys(one.spec.id for one in avoided if one)
         return [*ids]
 
     async def _effects_on(

@@ -11,7 +11,7 @@ from novacron.units import VmId
 if TYPE_CHECKING:
     from novacron.cluster.collections.collection import Collection, T
     from novacron.orchestration.frame.cluster_records import ClusterRecords
-    from novacron.orchestration.host.promises import Change, PlacedVm
+    from novacron.orchestration.host.promises import Change, FailoverOutcome, PlacedVm
     from novacron.orchestration.promises.known_vms import KnownVms
     from novacron.vm.spec import Vm
 
@@ -37,8 +37,14 @@ class _ChangedView(Mapping[str, Any]):
 class ChangedScene:
     """Documented in :class:`novacron.orchestration.host.promises.Scene`. It lasts for one call."""
 
-    def __init__(self, vms: KnownVms, cluster: ClusterRecords, change: Change) -> None:
-        self.change = change
+    def __init__(
+        self,
+        vms: KnownVms,
+        cluster: ClusterRecords,
+        change: Change,
+        forecast: Mapping[VmId, FailoverOutcome],
+    ) -> None:
+        self.change, self.forecast = change, forecast
         self._vms = vms
         self._cluster = cluster
         self._present: dict[VmId, PlacedVm | None] = {}
@@ -64,6 +70,14 @@ class ChangedScene:
         name = in_project(project, name).lower()
         found = filter(None, map(self.vm, [*self._vms.named(name), *self.change.vms]))
         return next((other for other in found if other.spec.name.lower() == name), None)
+
+    def avoiding(self, vm: Vm) -> list[PlacedVm]:
+        def avoids(other: PlacedVm) -> bool:
+            meant = (self.related(other.spec, name) for name in other.spec.away_from)
+            return any(one and one.spec.id == vm.id for one in meant)
+
+        ids = dict.fromkeys([*self._vms.naming(vm), *self.change.vms])
+        return [other for other in map(self.vm, ids) if other and avoids(other)]
 
     def view(self, records: Collection[T]) -> Mapping[str, T]:
         view, changed = self._cluster.view(records), self._records.get(records.name)

@@ -24,6 +24,7 @@ class Scheduling(Feature["SchedulerServices"]):
     ) -> None:
         super().__init__(orchestration, vms, nodes, images)
         self._ml = ml
+        self._promise(lambda services: services.check_promises)
 
     def build(self) -> SchedulerServices:
         from novacron.orchestration.scheduler.wiring import SchedulerServices

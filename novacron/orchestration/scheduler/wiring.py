@@ -10,6 +10,7 @@ from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.scheduler.creation import VmCreation
 from novacron.orchestration.scheduler.planner import CreatePlanner
+from novacron.orchestration.scheduler.promises import check_affinities
 from novacron.orchestration.scheduler.resolver import RequestResolver
 from novacron.orchestration.scheduler.service import Scheduler
 from novacron.orchestration.storage.images.wiring import ImageServices
@@ -28,6 +29,7 @@ class SchedulerServices(FeatureServices):
         ml: Ml | None,
     ) -> None:
         self.predictor = LifetimePredictor(host, context.settings.by_lifetimes, ml)
+        self.check_promises = check_affinities
         fetcher = images.fetcher
         self.request_resolver = resolver = RequestResolver(host, context, nodes, fetcher)
         self.scheduler = Scheduler(host, context, nodes, self.predictor, fetcher, resolver)

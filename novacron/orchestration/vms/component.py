@@ -11,6 +11,7 @@ from novacron.orchestration.feature import Feature, Loads
 from novacron.security import Security
 
 if TYPE_CHECKING:
+    from novacron.orchestration.host.promises import PromisePart
     from novacron.orchestration.vms.wiring import VmServices
 
 
@@ -31,6 +32,13 @@ class Vms(Feature["VmServices"]):
         self._provide(
             orchestration.hooks.count_trash_entries, lambda services: services.trash_store.count_in
         )
+        self._promise(lambda services: self._load_promises())
+
+    def _load_promises(self) -> PromisePart:
+        """Not with the wiring, which every boot waits for."""
+        from novacron.orchestration.vms.promises import VmPromises
+
+        return VmPromises(self.host, self.context).check
 
     def build(self) -> VmServices:
         from novacron.orchestration.vms.wiring import VmServices

@@ -30,6 +30,7 @@ class VmFailover(Feature["FailoverServices"]):
     ) -> None:
         super().__init__(orchestration, fencing, nodes, storage, replication)
         self._provide(orchestration.hooks.takeovers, lambda services: services.takeovers)
+        self._promise(lambda services: services.promises.check)
 
     async def is_needed_by_running_vms(self) -> bool:
         """Another member's VMs may have to be taken over at any time."""

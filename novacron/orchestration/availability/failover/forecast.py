@@ -20,6 +20,7 @@ from novacron.orchestration.frame.peers import UnknownRequestError
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import failover_blocker
+from novacron.orchestration.host.promises import FailoverOutcome
 from novacron.orchestration.nodes.neighbours import QUERY_TIMEOUT_SECONDS, Neighbour
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.vm_catalog.records import VmRecord
@@ -63,13 +64,6 @@ class Survivor(Record):
     status: HostStatus
     vms: Sequence[responses.VmSummary]
     obstacles: Obstacles
-
-
-class FailoverOutcome(Record):
-    node: str = ""
-    """Name of the node that would take the VM over."""
-    why: str = ""
-    """Why no node would."""
 
 
 class FailoverForecast:

@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.cluster.state.errors import StateError
-from novacron.orchestration.availability.failover.forecast import FailoverForecast, FailoverOutcome
+from novacron.orchestration.availability.failover.forecast import FailoverForecast
 from novacron.orchestration.availability.failover.takeovers import STOPPED_REPLICA
 from novacron.orchestration.fence.cluster_fence import ClusterFence
 from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.failover_waits import Wait, timed_wait
+from novacron.orchestration.host.promises import FailoverOutcome
 from novacron.orchestration.host.vm_references import matching_vms
 from novacron.orchestration.nodes.headlines import AffectedVm
 from novacron.orchestration.nodes.neighbours import QUERY_TIMEOUT_SECONDS, Neighbour, Neighbours

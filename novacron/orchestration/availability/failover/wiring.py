@@ -7,6 +7,7 @@ from functools import partial
 
 from novacron.orchestration.availability.failover.adoption import VmAdoption
 from novacron.orchestration.availability.failover.forecast import FailoverForecast
+from novacron.orchestration.availability.failover.promises import FailoverPromises
 from novacron.orchestration.availability.failover.recovery import VmRecovery
 from novacron.orchestration.availability.failover.stranded import StrandedVms
 from novacron.orchestration.availability.failover.takeovers import Takeovers
@@ -50,6 +51,7 @@ class FailoverServices(FeatureServices):
         self.stranded = StrandedVms(
             host, fencing.catalog, fencing.fence, nodes.neighbours, context.peers, self.forecast
         )
+        self.promises = FailoverPromises(host, context, fencing, nodes)
         self.forecast.serve_obstacle_queries()
 
     def background_work(self) -> Sequence[BackgroundWork]:

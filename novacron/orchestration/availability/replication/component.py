@@ -29,6 +29,7 @@ class VmReplication(Feature["ReplicationServices"]):
     ) -> None:
         super().__init__(orchestration, vms, nodes, images)
         self._provide(orchestration.hooks.replication, lambda services: services.replication)
+        self._promise(lambda services: services.promises.check)
 
     async def is_needed_by_running_vms(self) -> bool:
         """A task must be able to end the round that a replicated VM was left in."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from novacron.orchestration.availability.replication.leftovers import LeftoverReplicas
+from novacron.orchestration.availability.replication.promises import ReplicaPromises
 from novacron.orchestration.availability.replication.replica_store import ReplicaStore
 from novacron.orchestration.availability.replication.replicas import Replicas
 from novacron.orchestration.availability.replication.service import Replication
@@ -32,6 +33,7 @@ class ReplicationServices(FeatureServices):
         )
         self.replication = Replication(host, context, nodes, self.store, vms.replica_status)
         self.replicas = Replicas(host, vms.provisioner, self.store, Reservations(context.hooks))
+        self.promises = ReplicaPromises(host, nodes)
         self._leftovers = LeftoverReplicas(self.store, nodes.neighbours, context.peers)
 
     async def open(self) -> None:

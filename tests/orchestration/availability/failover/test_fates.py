@@ -9,12 +9,12 @@ import pytest
 import trio
 
 from novacron.cluster.fence.heartbeat import LeaseWait
-from novacron.orchestration.availability.failover.forecast import FailoverOutcome
 from novacron.orchestration.availability.failover.stranded import (
     FORECAST_REUSE_SECONDS,
     StrandedVms,
 )
 from novacron.orchestration.host.hooks import FenceVerdict
+from novacron.orchestration.host.promises import FailoverOutcome
 
 
 def with_forecast(place_vms: Any) -> StrandedVms:
