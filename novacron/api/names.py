@@ -3,6 +3,7 @@
 A feature sees only its own node, where a name such as db01 may begin the id of something else. So
 an id prefix gets no further until the cluster has been asked for that name. Any other reference
 costs no query. The guard of projects has run before, and so no search can leave the caller's.
+A name that a VM once had is no prefix either, or a repeated deletion would hit another VM.
 
 The last step before a handler is :func:`with_vm_id`, so the field ``vm`` is an id behind the gate.
 """
@@ -19,8 +20,9 @@ from novacron.orchestration.availability.replication.component import VmReplicat
 from novacron.orchestration.host.inventory import IdInProject, Inventory
 from novacron.orchestration.host.vm_references import matching_vms, referenced_vm
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.nodes.past_vms import was_vm_name
 from novacron.orchestration.nodes.vm_history.census import away_vms
-from novacron.orchestration.nodes.vm_history.vm_search import VmSearch
+from novacron.orchestration.nodes.vm_history.vm_search import LOAD_SECONDS, VmSearch
 from novacron.orchestration.nodes.vm_lookup import ambiguous_name
 from novacron.orchestration.storage.images.component import VmImages
 from novacron.orchestration.storage.images.locator import resolve
@@ -76,7 +78,8 @@ class CallNames(Group):
     async def locate(self, request: Request, node: str) -> tuple[Request, str]:
         """Return the request and its *node*, such that a local id does not hide a name elsewhere."""
         note_request(self._caller, self._action, self._access, request)
-        reference = getattr(request, "vm", "")
+        if reference := getattr(request, "vm", ""):
+            await self._refuse_past_name(reference)
         if node or not reference or not self._is_local_prefix(reference):
             return request, node
         found = await self._search(reference)
@@ -112,11 +115,15 @@ class CallNames(Group):
             return value
         match kind, field:
             case "vm", "vm":
+                await self._refuse_past_name(value)
                 return await self._local_vm(value)
             case "vm", "replica":
                 return await self._replica(value)
             case ("vm", "source") | ("related-vm" | "covered-vm", _):
+                await self._refuse_past_name(value)
                 return await self._any_vm(value)
+            case "name", "vms":
+                await self._refuse_past_name(value)
             case "image", _:
                 return await self._image(value)
             case "own-image", _:
@@ -132,6 +139,30 @@ class CallNames(Group):
         return any(
             not is_name(reference, vm.name) for vm in matching_vms(self._host.inventory, reference)
         )
+
+    async def _was_name(self, reference: str) -> bool:
+        cluster = self._orchestration.context.cluster
+        await cluster.load(LOAD_SECONDS)
+        return was_vm_name(self._host.inventory, cluster, reference)
+
+    async def _refuse_past_name(self, reference: str) -> None:
+        """Raise VmNotFoundError if *reference* is a name that no VM has any more, and begins an id."""
+        if not may_be_prefix(reference) or self._host.inventory.vms_named(as_name(reference)):
+            return
+        if not await self._was_name(reference) or self._at_other_site(reference):
+            return
+        is_prefix = self._is_local_prefix(reference)
+        if not self._orchestration.context.is_standalone:
+            search = await self._load_search()
+            found = await search.matching(reference) if search.is_known_prefix(reference) else []
+            is_prefix = bool(found) and not _named(reference, found)
+        if is_prefix:
+            raise VmNotFoundError(
+                f"there is no VM {as_name(reference)}",
+                why="a VM that was deleted or renamed had that name, so it is not taken as an id prefix",
+                remedy="for the VM whose id begins like this, give its name or more of its id",
+                missing="vm",
+            )
 
     async def _search(self, reference: str) -> list[FoundVm]:
         """Return what *reference* means in the cluster; nothing on a node that is in none.
@@ -178,7 +209,8 @@ class CallNames(Group):
         vm = replicas.find(reference).machine
         if may_be_prefix(reference) and not is_name(reference, vm.name):
             is_local = bool(self._host.inventory.vms_named(as_name(reference)))
-            if is_local or _named(reference, await self._search(reference)):
+            is_taken = is_local or await self._was_name(reference)
+            if is_taken or _named(reference, await self._search(reference)):
                 listing = "novacron replica list --node NODE"
                 raise unknown_error("local replica of", as_name(reference), listing)
         self._caller.note_subject(vm.name, vm.id)

@@ -8,6 +8,7 @@ A whole id comes first, then a name, and an id prefix last: ``db01`` can be both
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final, TypeVar, cast
 
@@ -46,6 +47,16 @@ def may_be_prefix(reference: str) -> bool:
     """Return whether *reference* may be a shortened id, as the names db01 and 1001 may."""
     text = short_name(reference)
     return MIN_ID_PREFIX_LENGTH <= len(text) < ID_LENGTH and may_be_id(text)
+
+
+def name_bits(name: str) -> tuple[str, int]:
+    """Return the shard and the bits that stand for *name* in the Bloom filter of past VM names.
+
+    Its 256 shards of 4,096 bits are stored, so this must never change. It forgets no name. After
+    10,000 names it mistakes one prefix in 40,000 for another, and the user must give one more digit.
+    """
+    digest = hashlib.sha256(as_name(name).lower().encode()).hexdigest()
+    return digest[:2], sum({1 << int(digest[at : at + 3], 16) for at in (2, 5, 8)})
 
 
 def is_name(reference: str, name: str) -> bool:

@@ -51,7 +51,36 @@ async def test_a_name_on_another_node_wins_over_a_local_id(pair: Pair) -> None:
     assert on_record(pair.b, "vm.export")[-1]["details"]["id"] == named["id"]
 
     assert (await call(pair.a, "DELETE", f"/vms/{name}"))["subject"] == name
-    assert (await pair.a.get(f"/vms/{name}"))["name"] == "payroll"
+    for node in (pair.a, pair.b):
+        for reference in (name, name.upper(), f"default_{name}", f"{name}@a"):
+            assert await status(node, "DELETE", f"/vms/{reference}") == 404
+        assert await status(node, "POST", "/vms", SMALL_VM | {"name": "x", "after": [name]}) == 404
+        assert (await node.get(f"/vms/{payroll['id'][:7]}"))["name"] == "payroll"
+
+
+async def test_a_past_name_is_no_id_prefix_on_a_single_node(node: Node, web: Vm) -> None:
+    deleted, renamed = web["id"][:4], web["id"][:5]
+    for name in (deleted, renamed):
+        await create_vm(node, name)
+    await call(node, "DELETE", f"/vms/{deleted}")
+    await call(node, "PATCH", f"/vms/{renamed}", {"name": "other"})
+    inventory = node.real[Orchestration].host.inventory
+    inventory.past_names.clear()
+    await inventory.open()  # As at the next boot.
+    for name in (deleted, renamed):
+        assert await status(node, "DELETE", f"/vms/{name}") == 404
+    again = await create_vm(node, deleted)
+    assert (await node.get(f"/vms/{deleted}"))["id"] == again["id"]
+
+
+async def test_a_past_name_leads_to_no_other_project_of_a_member(node: Node) -> None:
+    await add_project("shop", node)
+    name = (await create_vm(node, "shop_payroll"))["id"][:6]
+    await create_vm(node, name)
+    await call(node, "DELETE", f"/vms/{name}")
+    async with node.client(await token(node, "default", "shop")) as member:
+        assert (await member.delete(f"/vms/{name}")).status_code == 404
+        assert (await member.get(f"/vms/shop_{name}")).json()["name"] == "shop_payroll"
 
 
 async def test_a_name_on_an_unreachable_node_is_no_id_prefix(pair: Pair) -> None:
@@ -99,9 +128,10 @@ async def test_only_a_name_that_a_member_may_see_wins(pair: Pair) -> None:
     payroll, named, name = await rivals(pair, "shop_")
     async with pair.a.client(await token(pair.a, "shop")) as member:
         assert (await member.get(f"/vms/{name}")).json()["id"] == named["id"]
-        for foreign in (f"blog_{name}", f"default_{name}"):
+        prefix = payroll["id"][:7]
+        for foreign in (f"blog_{prefix}", f"default_{prefix}"):
             await call(pair.b, "PATCH", f"/vms/{named['id']}", {"name": foreign})
-            assert (await member.get(f"/vms/{name}")).json()["id"] == payroll["id"]
+            assert (await member.get(f"/vms/{prefix}")).json()["id"] == payroll["id"]
         # Behind the gate payroll goes by its id, which a name must not capture.
         await create_vm(pair.a, f"shop_{payroll['id']}")
         assert (await member.get("/vms/payroll")).json()["id"] == payroll["id"]

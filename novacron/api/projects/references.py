@@ -15,6 +15,7 @@ from novacron.api.errors import ForbiddenError
 from novacron.api.operations.operation import Group
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.nodes.past_vms import was_vm_name
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.projects.core import not_found_error
 from novacron.orchestration.storage.images.component import VmImages
@@ -192,12 +193,18 @@ class References(Group):
         usable = self._scope.usable
         if usable is None:
             return (text if _WHOLE_ID.fullmatch(text) else full_name(project, text)) + at + node
-        if SEPARATOR not in text and may_be_id(text):
+        if SEPARATOR not in text and may_be_id(text) and not self._was_vm(what, project, text):
             project = await self._project_of_id(text, project, usable, known)
         if not self._scope.allows(name := full_name(project, text)):
             listing = f"novacron {what.split()[0].lower()} list"
             raise unknown_error(what, name, listing)
         return (pinned(name) if self._has_projects else name) + at + node
+
+    def _was_vm(self, what: str, project: str, text: str) -> bool:
+        """The name of a deleted VM must not lead to an id in another of the caller's projects."""
+        if what != "VM" or not self._scope.may_use(project) or not may_be_prefix(text):
+            return False
+        return was_vm_name(self._host.inventory, self._records.cluster, full_name(project, text))
 
     async def _project_of_id(
         self, text: str, current: str, usable: frozenset[str], known: Known

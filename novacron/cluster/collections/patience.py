@@ -15,7 +15,13 @@ import trio
 
 from novacron.cluster.state.store import Change, Revision
 
-BATCHED_PREFIXES: Final = ("c/vms/", "c/vm-names/", "c/image-uses/", "c/project-reservations/")
+BATCHED_PREFIXES: Final = (
+    "c/vms/",
+    "c/vm-names/",
+    "c/image-uses/",
+    "c/project-reservations/",
+    "c/vm-deleted-ids/",
+)
 """What commands on VMs change. A node that acts on another's change there must ask for it."""
 
 Polled = tuple[Sequence[Change], Revision]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -15,7 +16,7 @@ from novacron.orchestration.host.device_limits import remembering_removed
 from novacron.orchestration.host.project_index import ProjectIndex
 from novacron.orchestration.host.relations import with_current_names, without_dependency
 from novacron.parsing.project_names import in_project, project_of
-from novacron.tasks.references import as_name, find, unknown_error
+from novacron.tasks.references import as_name, find, may_be_prefix, name_bits, unknown_error
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("novacron.vm")
 
+_PAST_NAMES = "past_names"
 _STATUS_OF_ANY_VERSION = {"wanted", "restart_needed"}
 """The fields that may change in a record of a later release, so that its VM can be stopped."""
 _KINDS = {
@@ -85,6 +87,8 @@ class Inventory:
         self._newer: dict[VmId, dict[str, Any]] = {}
         """Raw records written by a later release, by id."""
         self._remote_names: Mapping[VmId, str] = {}
+        self.past_names: dict[str, int] = {}
+        """The names that VMs had here and that look like an id prefix, as :func:`name_bits`."""
 
     async def open(self) -> None:
         """Load the VM and image records from the database into memory."""
@@ -94,6 +98,10 @@ class Inventory:
             self._replace_cached_vm(vm.id, vm)
         self._images.update((image.id, image) for image in images)
         self.unreadable = [*unreadable_vms, *unreadable_images]
+        for body in await self._records.load(_PAST_NAMES):
+            with contextlib.suppress(ValueError, TypeError):  # The VMs work without it.
+                shard, bits = json.loads(body)
+                self.past_names[shard] = int(bits, 16)
         if any(vm.spec_version > SPEC_VERSION for vm in vms):
             await self._load_newer()
         # Earlier releases stored only names. The ids are saved with each VM's next change.
@@ -256,6 +264,7 @@ class Inventory:
         if before is None or before.name.lower() != vm.name.lower():
             self.check_name(vm.name, vm.id)
         if before is not None and before.name != vm.name:
+            await self._remember_name(before.name)
             names = self._names() | {vm.id: vm.name}
             vm = with_current_names(vm, names)
             referrers = [
@@ -280,8 +289,19 @@ class Inventory:
     async def drop(self, id: VmId) -> None:
         """Delete a VM's record, if it exists."""
         async with self._writing:
+            if (vm := self._vms.get(id)) is not None:
+                await self._remember_name(vm.name)
             await self._records.apply(Remove("machine", id))
             self.uncache(id)
+
+    async def _remember_name(self, name: str) -> None:
+        """Call this before a VM loses *name*, which must then not pass for a prefix of an id."""
+        if may_be_prefix(name):
+            shard, bits = name_bits(name)
+            self.past_names[shard] = bits = bits | self.past_names.get(shard, 0)
+            await self._records.apply(
+                Put(_PAST_NAMES, shard, None, json.dumps([shard, f"{bits:x}"]))
+            )
 
     def uncache(self, id: VmId) -> None:
         """Remove a deleted VM from the in-memory cache and notify observers."""

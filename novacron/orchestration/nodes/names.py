@@ -9,7 +9,6 @@ are the only check.
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, Literal
@@ -25,6 +24,7 @@ from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.nodes import vm_lookup
 from novacron.orchestration.nodes.name_records import VM_NAMES, Holder, VmName
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
+from novacron.orchestration.nodes.past_vms import PastVms
 from novacron.orchestration.nodes.vm_absence import VmAbsence
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.nodes.vm_lookup import ambiguous_name
@@ -44,7 +44,6 @@ RESERVE_SECONDS: Final = 3.0
 """Timeout for a commit, and for a race with another node. An election takes 1 to 3 s."""
 RETRY_SECONDS: Final = 0.05
 COMMIT_ATTEMPTS: Final = 4
-MAX_DELETED_VMS: Final = 10_000
 
 
 class _Claim(Record):
@@ -80,10 +79,7 @@ class VmNameRegistry:
         """Node and VM ids of names released here that the node's last report still shows."""
         self._missing: set[VmId] = set()
         """Ids of the VMs that are in the catalog, but not on their node."""
-        self._listed: dict[str, str] = {}
-        """The names of the catalog's VMs by id, since a record that is deleted takes its own along."""
-        self._deleted: OrderedDict[str, str] = OrderedDict()
-        """The same for the latest VMs that this node has seen leave the catalog."""
+        self.past = PastVms(inventory, cluster, neighbours.own.id)
         self.controller = Controller(
             "publish VM names to the cluster",
             self._publish_entry,
@@ -206,12 +202,12 @@ class VmNameRegistry:
             reference,
             self.still_has_name,
             partial(self.check_absent, reference),
-            self._deleted,
+            self.past,
         )
 
     async def check_absent(self, reference: str, silent: Sequence[Neighbour]) -> None:
         """Raise VmUnresponsiveError if one of the *silent* nodes may have the VM *reference*."""
-        await VmAbsence(self._cluster, VM_NAMES, self._deleted, silent).check(reference)
+        await VmAbsence(self._cluster, VM_NAMES, self.past, silent).check(reference)
 
     def recorded_holder(self, reference: str) -> str:
         """Return the id of the only node that has a VM by this name or full id, if that is known.
@@ -331,9 +327,6 @@ class VmNameRegistry:
     def _all_names(self) -> list[str]:
         """Return every name to reconcile, and take over the entries of this node's VMs."""
         self._missing = {id for id, record in self._cluster.view(VMS).items() if record.missing}
-        self._listed = {id: record.name for id, record in self._cluster.view(VMS).items()}
-        for id in self._listed.keys() & self._deleted.keys():
-            del self._deleted[id]
         if not self._cluster.is_synchronized:
             return []
         for vm in filter(_is_here, self._inventory.vms.values()):
@@ -352,19 +345,7 @@ class VmNameRegistry:
             self._missing.add(vm_id)
         else:
             self._missing.discard(vm_id)
-        self._track_deletion(vm_id)
         return ()
-
-    def _track_deletion(self, vm_id: VmId) -> None:
-        if (record := self._cluster.view(VMS).get(vm_id)) is not None:
-            self._listed[vm_id] = record.name
-            self._deleted.pop(vm_id, None)
-        elif name := self._listed.pop(vm_id, ""):
-            if (collections := self._cluster.started) is None or collections.is_reloading:
-                return  # A state that was reset lacks the VMs of the nodes that are down.
-            self._deleted[vm_id] = name
-            if len(self._deleted) > MAX_DELETED_VMS:
-                self._deleted.popitem(last=False)
 
     def _reconcile_on_name_change(self, before: Vm | None, after: Vm | None) -> None:
         old, new = (vm.name.lower() if vm and _is_here(vm) else None for vm in (before, after))

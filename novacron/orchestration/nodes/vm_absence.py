@@ -1,14 +1,14 @@
 """Decides whether a VM that no responding node has reported does not exist.
 
 A node creates VMs without a quorum, and publishes them later. So while a node is silent, no record
-proves that an id is unused: only a deletion that this node has seen does. A name is different,
+proves that an id is unused: only that of its deletion does. A name is different,
 because its reservation precedes the VM wherever there is a quorum, and because nobody could create
 a VM during an outage if no name were known to be free.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -17,7 +17,7 @@ import trio
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.pacing.timeouts import hang_timeout
-from novacron.parsing.project_names import short_name
+from novacron.parsing.project_names import in_project, short_name
 from novacron.tasks.references import ID_LENGTH, as_name, is_name, is_within, may_be_id
 from novacron.units import VmId
 from novacron.vm.errors import VmUnresponsiveError
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.frame.cluster_records import ClusterRecords
     from novacron.orchestration.nodes.name_records import VmName
     from novacron.orchestration.nodes.neighbours import Neighbour
+    from novacron.orchestration.nodes.past_vms import PastVms
 
 QUORUM_SECONDS: Final = hang_timeout(3.0)
 SETTLE_SECONDS: Final = 1.0
@@ -35,13 +36,13 @@ POLL_SECONDS: Final = 0.05
 
 
 class VmAbsence:
-    """*deleted* has the names of deleted VMs by id. The *silent* nodes did not respond to a search."""
+    """The *silent* nodes did not respond to a search."""
 
     def __init__(
         self,
         cluster: ClusterRecords,
         names: Collection[VmName],
-        deleted: Mapping[str, str],
+        deleted: PastVms,
         silent: Iterable[Neighbour],
     ) -> None:
         self._cluster = cluster
@@ -70,7 +71,8 @@ class VmAbsence:
     async def _was_deleted(self, reference: str, id: VmId) -> bool:
         """The VM of another project takes the same way as one that never existed."""
         await self._leaves_catalog(id, partial(is_within, reference))
-        return id in self._deleted and is_within(reference, self._deleted[id])
+        project = self._deleted.project_of(id)
+        return project is not None and is_within(reference, in_project(project, id))
 
     async def _is_free(self, name: str) -> bool:
         if any(one.host and not one.host.reserves_names for one in self._silent.values()):

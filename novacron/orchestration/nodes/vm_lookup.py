@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import difflib
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.frame.peers import Node
@@ -77,7 +77,7 @@ async def find_owner(
     reference: str,
     still_has_name: Callable[[Neighbour, VmId, str], bool] = lambda *_: True,
     check_absent: Callable[[Sequence[Neighbour]], Awaitable[None]] | None = None,
-    deleted: Collection[str] = (),
+    deleted: Container[str] = (),
 ) -> Neighbour | None:
     """Return the node that has the VM *reference*, or None if no VM has a similar name.
 

@@ -91,6 +91,7 @@ class NodeServices(FeatureServices):
             Loop("monitor the other nodes", self.neighbours.run),
             Loop("exchange host reports", self._gossip),
             self.names.controller,
+            self.names.past.controller,
             self.departures.controller,
             self.history.controller,
             follow_renames(self._host.inventory, self.neighbours, self._wait_for_peer),

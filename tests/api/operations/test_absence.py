@@ -19,6 +19,8 @@ from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.networks.firewall import Firewalls
 from novacron.orchestration.nodes import neighbours, vm_absence
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.nodes.name_records import DELETED_IDS, DeletedIds
+from novacron.orchestration.nodes.past_vms import IDS_PER_RECORD
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.nodes.vm_catalog.service import VmCatalog
 from novacron.orchestration.nodes.vm_list import VmList
@@ -75,10 +77,10 @@ async def test_what_a_lost_node_has_is_not_missing_also_after_a_restart(
     await upload(b, "base")
     await until(lambda: old["id"] in records(a).view(VMS) and records(a).view(IMAGES))
     names = (await a.real[Nodes].use()).names
-    await until(lambda: old["id"] in names._listed)
+    await until(lambda: old["id"] in names.past.listed)
     task = await call(b, "DELETE", "/vms/old?trash=true")
     [entry] = (await b.get("/trash"))["entries"]
-    await until(lambda: records(a).view(VMS).keys() == {web["id"]})
+    await until(lambda: records(a).view(VMS).keys() == {web["id"]} and records(a).view(DELETED_IDS))
 
     # The node is lost before the catalog has its newest VM.
     monkeypatch.setattr(VmCatalog, "_publish_record_change", lambda *_: None)
@@ -99,8 +101,9 @@ async def test_what_a_lost_node_has_is_not_missing_also_after_a_restart(
         for path in ("/vms/typo", "/cluster/images/typo", "/networks/typo"):
             assert await status(node, path) == 404, path
 
+        assert await status(node, f"/vms/{old['id']}") == 404
+
     await check(a)
-    assert await status(a, f"/vms/{old['id']}") == 404
     for id in (old["id"], web["id"], uuid.uuid4()):
         assert await status(a, f"/vms/{id}", token=member) == 503
     async with restarted(a, tmp_path) as again:
@@ -176,7 +179,7 @@ async def test_only_a_deletion_makes_the_vm_of_a_lost_node_missing(
     a, state = pair.a, records(pair.a).started
     web, old = await create_vm(pair.b), await create_vm(pair.b, "old")
     nodes = await a.real[Nodes].use()
-    await until(lambda: nodes.names._listed.keys() == {web["id"], old["id"]})
+    await until(lambda: nodes.names.past.listed.keys() == {web["id"], old["id"]})
     await nodes.neighbours.query_all()
     await pair.b.real.stop()
 
@@ -193,6 +196,20 @@ async def test_only_a_deletion_makes_the_vm_of_a_lost_node_missing(
     assert not state.view(VMS)
     assert await status(a, f"/vms/{web['id']}") == 503
     assert await status(a, f"/vms/{old['id']}") == 404
+
+
+async def test_only_the_latest_deleted_ids_are_remembered_and_none_that_returns(node: Node) -> None:
+    state, past = await records(node).start(), (await node.real[Nodes].use()).names.past
+    id = (await create_vm(node))["id"]
+    await until(lambda: id in past.listed)
+    earlier = [f"{id[:2]}{number:034}" for number in range(IDS_PER_RECORD)]
+    full = DeletedIds(projects=dict.fromkeys([*earlier, id], "default"))
+    await state.update(DELETED_IDS, id[:2], lambda _: full)
+    assert id not in past
+    await call(node, "PATCH", "/vms/web", {"description": "back from another site"})
+    await until(lambda: [*state.view(DELETED_IDS)[id[:2]].projects] == earlier)
+    await call(node, "DELETE", "/vms/web")
+    await until(lambda: [*state.view(DELETED_IDS)[id[:2]].projects] == [*earlier[1:], id])
 
 
 async def test_a_change_is_not_repeated_if_its_vm_migrates_before_the_response(
@@ -228,7 +245,7 @@ async def test_an_affinity_rule_may_name_a_vm_that_a_silent_node_has_yet_to_repo
 ) -> None:
     a, web = pair.a, await create_vm(pair.b)
     nodes = await a.real[Nodes].use()
-    await until(lambda: web["id"] in nodes.names._listed)
+    await until(lambda: web["id"] in nodes.names.past.listed)
     await pair.b.real.stop()
     cached = nodes.neighbours.cached
     monkeypatch.setattr(
