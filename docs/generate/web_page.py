@@ -68,6 +68,7 @@ EXCEPTIONS = (
         "transfer.list transfer.read transfer.start transfer.pause transfer.resume transfer.cancel"
         " transfer.limit",
     ),
+    LeftOut("Give backups to a project", "`novacron backup give`", "backup.give"),
     LeftOut("Free an LVM pool's lock from a dead host", "`novacron pool unlock`", "pool.unlock"),
     LeftOut(
         "Restore an LVM pool's metadata, or adopt the VMs of a former cluster",

@@ -2,7 +2,7 @@
 
 ``shop_web`` is ``web`` in the project ``shop``. Names in the project ``default`` have no prefix, and
 no other name may contain an underscore. So full names are unique wherever names had to be, and a
-task, event, backup or trash entry belongs to the project of the name that it carries. Unlike a slash
+task, event or trash entry belongs to the project of the name that it carries. Unlike a slash
 or a colon, the underscore is harmless in URLs, file names and QEMU's options.
 """
 

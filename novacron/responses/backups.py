@@ -31,8 +31,10 @@ class VmBackup(TypedDict):
 
     id: Annotated[str, "The backup's id."]
     target: Annotated[str, "Name of the target that holds it."]
-    vm: Annotated[str, "The VM's name at the time."]
+    vm: Annotated[str, "The VM's name at the time, in the project that has the backup now."]
     vm_id: Annotated[str, "The VM's id."]
+    project: NotRequired[str | None]
+    """The project that it belongs to; null if only to the administrators."""
     namesake: NotRequired[bool]
     """Whether the VM that has this name in this cluster is another one."""
     cluster: NotRequired[str | None]
@@ -53,6 +55,14 @@ class VmBackupList(TypedDict):
     namesakes: NotRequired[int]
     """How many backups of other VMs that had the name of `source` are left out."""
     warnings: NotRequired[Annotated[list[str], "Why the list may lack backups."]]
+
+
+class GivenBackups(TypedDict):
+    """The backups that a project was given."""
+
+    project: Annotated[str, "The project's name."]
+    backups: Annotated[int, "How many they are."]
+    vms: Annotated[list[str], "The names under which the project lists them."]
 
 
 class BackupVerificationResult(TypedDict):

@@ -66,7 +66,8 @@ class BackupOperations(Group):
     async def list_backups(
         self, caller: Caller, request: requests.ListBackups
     ) -> responses.VmBackupList:
-        """List the backups in a target, including those of deleted VMs and of other clusters."""
+        """List the backups in a target, including those of deleted VMs and of other clusters.
+        Members see only those that belong to their projects."""
         return await (await self._use(Backups)).targets.list_backups(request, caller.scope.usable)
 
     @operation("backup.read", f"GET {_TARGET}/backups/{{backup}}")
@@ -74,7 +75,7 @@ class BackupOperations(Group):
     async def view_backup(self, caller: Caller, request: requests.ReadBackup) -> responses.VmBackup:
         """Get one backup. Like the list, it reads the target's index."""
         targets = (await self._use(Backups)).targets
-        return await targets.view_backup(request.target, request.backup, caller.scope.allows)
+        return await targets.view_backup(request.target, request.backup, caller.scope.usable)
 
     @operation("backup.create", "POST /vms/{vm}/backups")
     @members("vm:vm target full")
@@ -257,9 +258,19 @@ class BackupAdministration(Group):
         targets = (await self._use(Backups)).targets
         if _is_administrator(caller):
             return self._task_response(await targets.delete_backup(request, str(caller)))
-        task = await targets.delete_for_members(request, str(caller), caller.scope.lists)
+        task = await targets.delete_for_members(request, str(caller), caller.scope)
         caller.facts.update(name=task.subject, backup=task.arguments["backup"])
         return self._task_response(task)
+
+    @operation("backup.give", f"POST {_TARGET}/give")
+    @closed("source:backup")
+    async def give(self, caller: Caller, request: requests.GiveBackups) -> responses.GivenBackups:
+        """Give backups to a project, such as those of a deleted project or of another cluster, which
+        belong to the administrators. Its members can then use them like their own."""
+        given = await (await self._use(Backups)).targets.give(request)
+        caller.facts.update(project=given["project"], vm_count=len(given["vms"]))
+        caller.facts["vms"] = given["vms"][:100]
+        return given
 
     @operation("backup.restore_all", f"POST {_TARGET}/restore-all", dry_run="on request")
     @closed()

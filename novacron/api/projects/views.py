@@ -189,9 +189,18 @@ def _alerts(response: Json, scope: ProjectScope) -> Json:
     return _for_members(_only(response, "alerts", is_shown), scope, receivers=[], problems=[])
 
 
+def _is_owned(backup: Json, scope: ProjectScope) -> bool:
+    """A backup without a project still has the name of one. Earlier releases do not say."""
+    return scope.usable is None or backup.get("project", "") is not None
+
+
+def _lists_backup(backup: Json, scope: ProjectScope) -> bool:
+    return scope.lists(backup["vm"]) and _is_owned(backup, scope)
+
+
 def _backups(response: Json, scope: ProjectScope) -> Json:
     return _for_members(
-        _only(response, "backups", lambda one: scope.lists(one["vm"])),
+        _only(response, "backups", lambda one: _lists_backup(one, scope)),
         scope,
         warnings=response.get("warnings") and ["the target is damaged; tell an administrator"],
     )
@@ -213,10 +222,11 @@ def _backup_target(target: Json, scope: ProjectScope) -> Json:
 def _backup_status(response: Json, scope: ProjectScope) -> Json:
     def without_former_project(held: Json) -> Json:
         last = held["last_good_backup"]
-        return held if not last or scope.allows(last["vm"]) else {**held, "last_good_backup": None}
+        is_shown = not last or (scope.allows(last["vm"]) and _is_owned(last, scope))
+        return held if is_shown else {**held, "last_good_backup": None}
 
     shown = _only(_vms(response, scope), "uncovered", scope.lists)
-    shown = _only(_backup_targets(shown, scope), "backups", lambda one: scope.lists(one["vm"]))
+    shown = _only(_backup_targets(shown, scope), "backups", lambda one: _lists_backup(one, scope))
     shown = _each(shown, "vms", lambda vm: _each(vm, "targets", without_former_project))
     problems = shown["problems"] and ["a target or a node has a problem; tell an administrator"]
     is_ok = not problems and all(vm["state"] == "ok" for vm in shown["vms"])

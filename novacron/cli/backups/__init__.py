@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from novacron.cli.backups import commands, restores, schedules, status, targets
+from novacron.cli.backups import commands, giving, restores, schedules, status, targets
 from novacron.cli.command import Group
 
 COMMANDS = [
@@ -17,6 +17,7 @@ COMMANDS = [
         },
         *status.COMMANDS,
         *commands.COMMANDS,
+        *giving.COMMANDS,
         *restores.COMMANDS,
         *schedules.COMMANDS,
         *targets.COMMANDS,

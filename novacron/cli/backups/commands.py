@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from novacron.cli.backups.targets import chosen_target, target_names, target_option, target_path
 from novacron.cli.calls import quote_segment
@@ -26,6 +27,8 @@ from novacron.vm.errors import ListingIncompleteError
 
 if TYPE_CHECKING:
     from novacron import responses
+
+T = TypeVar("T")
 
 
 def describe_backup(task: responses.Task) -> str:
@@ -59,7 +62,10 @@ def list_backups(args: argparse.Namespace) -> int:
     names = target_names(client, args)
     for name in names:
         try:
-            listing = _whole_listing(client, f"{target_path(name)}/backups{query}")
+            path = f"{target_path(name)}/backups{query}"
+            listing: responses.VmBackupList = with_whole_listing(
+                partial(client.get, path, timeout_seconds=WRITE_TIMEOUT_SECONDS)
+            )
             backups += listing["backups"]
             namesakes += listing.get("namesakes", 0)
             for warning in listing.get("warnings", ()):
@@ -79,25 +85,23 @@ def list_backups(args: argparse.Namespace) -> int:
     return print_result(args, {"backups": backups, "namesakes": namesakes}, text) or status
 
 
-def _whole_listing(client: NodeClient, path: str) -> responses.VmBackupList:
+def with_whole_listing(call: Callable[[], T]) -> T:
     """Ask again for as long as the node gets further with a large target."""
     while True:
         try:
-            listing: responses.VmBackupList = client.get(
-                path, timeout_seconds=WRITE_TIMEOUT_SECONDS
-            )
+            return call()
         except NodeBusyError as error:
             if error.node_code != ListingIncompleteError.code:
                 raise
-        else:
-            return listing
 
 
 def _row(backup: responses.VmBackup, short: Shorten) -> list[object]:
     kind = "incremental" if backup["incremental"] else "full"
+    marks = " (another VM)" if backup.get("namesake") else ""
+    marks += " (no project)" if backup.get("project", "") is None else ""
     return [
         backup["id"][:SHORT_ID_LENGTH],
-        short(backup["vm"]) + (" (another VM)" if backup.get("namesake") else ""),
+        short(backup["vm"]) + marks,
         format_time(backup["created_at"], precise=True),
         backup["target"],
         kind if backup["complete"] else "damaged",

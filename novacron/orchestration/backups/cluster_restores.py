@@ -10,7 +10,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.files.stored import new_id
-from novacron.orchestration.backups import core, restore_plan
+from novacron.orchestration.backups import core, giving, restore_plan
 from novacron.orchestration.backups.library import BackupLibrary, byte_progress
 from novacron.orchestration.backups.network_definitions import create_adapted
 from novacron.orchestration.backups.records import Schedule
@@ -121,9 +121,12 @@ class ClusterRestores:
 
     async def _run(self, task: TaskContext, arguments: RestoreAllTask) -> None:
         request = arguments.request
-        repository, index = await self._library.open(task, request.target)
+        task.progress(f"listing the backups in {request.target}")
+        repository = self._library.repository(await self._library.find_target(request.target), task)
+        index = await repository.index()  # With the names that the backups' outlines have too.
         manifests, target = _Manifests(task, repository, index), repository.name
         selection = await self._select(request, index, manifests)
+        selection = giving.without_predecessors(self._library, selection)
         survey = await self._nodes.survey()
         present = await self._present(survey)
         away = restore_plan.at_other_sites(selection, present)
@@ -140,7 +143,7 @@ class ClusterRestores:
         failures = [f"{one.vm.name}: {manifests.errors[one.backup.id]}" for one in unreadable]
         outcome = _Outcome(plan, failures)
         outcome.notes += index.doubts()
-        await self._create_projects(plan, outcome, dry_run=request.dry_run)
+        await self._create_projects(plan, index, outcome, dry_run=request.dry_run)
         await self._create_networks(task, plan, outcome, dry_run=request.dry_run)
         if request.dry_run:
             _predict(plan, request, survey, outcome)
@@ -208,8 +211,13 @@ class ClusterRestores:
             return True
         return False
 
-    async def _create_projects(self, plan: Plan, outcome: _Outcome, *, dry_run: bool) -> None:
-        """Create the projects that no longer exist. A VM's backup has none of their settings."""
+    async def _create_projects(
+        self, plan: Plan, index: Index, outcome: _Outcome, *, dry_run: bool
+    ) -> None:
+        """Create the projects that no longer exist, and give each the backups of its VMs.
+
+        A VM's backup has none of its project's settings.
+        """
         vms = [one.vm for one in plan.vms]
         names = [*(vm.name for vm in vms), *(network.name for network in plan.networks)]
         for name in sorted(set(map(project_of, names)) - {DEFAULT_PROJECT}):
@@ -221,6 +229,9 @@ class ClusterRestores:
                         f"project {name} {'would be' if dry_run else 'was'} created without a "
                         "quota, and allows what its VMs need"
                     )
+                if not dry_run:
+                    choices = [one.choice for one in plan.vms if project_of(one.vm.name) == name]
+                    await giving.give_restored(self._library, index.backups, choices, name)
             except NovaCronError as exc:
                 outcome.failures.append(f"project {name}: {exc}")
 

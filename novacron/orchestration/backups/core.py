@@ -59,6 +59,8 @@ def expired(schedule: Schedule, backups: Sequence[Backup]) -> list[Backup]:
     if schedule.by_members:
         # An administrator's schedule may have had its name.
         own = [one for one in own if one.by_members and may_cover(schedule.name, one.vm_name)]
+        # So may a schedule of an earlier project.
+        own = [one for one in own if not one.is_unowned]
     kept: set[str] = set()
     for count, period in rules:
         last = {format(datetime.fromtimestamp(one.created_at, zone), period): one.id for one in own}

@@ -195,8 +195,11 @@ class BackupCreation:
             vm, schedule = capture.vm, (arguments.schedule, arguments.due_at)
             backup = Backup(id, vm.id, vm.name, round(at, 3), {}, *schedule, capture.frozen)
             _check_covered(arguments, vm)
-            cluster = self._library.cluster_id()
-            backup = backup._replace(cluster=cluster, by_members=arguments.by_members)
+            backup = backup._replace(
+                cluster=self._library.cluster_id(),
+                by_members=arguments.by_members,
+                project_id=self._library.project_id_of(vm.name),
+            )
             await writer.store_files(backup, vm, self._inventory.images, views)
             await self._check_still_owned(vm, "" if viewed else snapshot)
         task.progress("storing the manifest")

@@ -68,8 +68,10 @@ def _not_allowed(project: str, what: str) -> DeletionNotAllowedError:
 
 
 def check_deletable(backup: Backup, cluster_id: str, what: str) -> None:
-    """Raise DeniedError unless *backup* was made in this cluster, by hand or by members."""
-    if backup.schedule and not backup.by_members:
+    """Raise DeniedError unless a project has *backup*, made in this cluster by hand or by members."""
+    if backup.is_unowned:
+        why = "it belongs to no project of this cluster"
+    elif backup.schedule and not backup.by_members:
         why = f"it was made by {backup.schedule}, a schedule of the administrators"
     elif backup.cluster != cluster_id:
         # A project of the same name in a cluster that shares the target is another team.

@@ -10,7 +10,9 @@ from novacron.cluster.state.errors import StateError
 from novacron.orchestration.backups import core, lineage
 from novacron.orchestration.backups.holds import BackupHolds
 from novacron.orchestration.backups.lineage import Projects
+from novacron.orchestration.backups.ownership import Owners
 from novacron.orchestration.backups.records import (
+    GIFTS,
     STATUS,
     TARGETS,
     BackupStatus,
@@ -19,13 +21,13 @@ from novacron.orchestration.backups.records import (
 )
 from novacron.orchestration.backups.schedule_index import ScheduleIndex
 from novacron.orchestration.frame.cluster_records import ClusterRecords
-from novacron.orchestration.frame.records.projects import PROJECTS
+from novacron.orchestration.frame.records.projects import PROJECTS, project_id
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
-from novacron.orchestration.nodes.vm_catalog.records import VmRecord
+from novacron.orchestration.nodes.vm_catalog.records import VMS, VmRecord
 from novacron.orchestration.nodes.vm_history.census import away_vms, take_census
 from novacron.orchestration.nodes.vm_history.core import Census
-from novacron.parsing.project_names import project_of
+from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.references import as_name
 from novacron.tasks.visibility import (
@@ -119,7 +121,27 @@ class BackupLibrary:
         """Open a target, and list the backups of all VMs or of one."""
         task.progress(f"listing the backups in {name}")
         repository = self.repository(await self.find_target(name), task)
-        return repository, await repository.index(vm_id)
+        return repository, self.with_owners(await repository.index(vm_id))
+
+    def owners(self) -> Owners:
+        """Return who owns which backup; do not keep it across ``await``."""
+
+        def name_of_vm(id: VmId) -> str | None:
+            vm = self._inventory.vms.get(id) or view(VMS).get(id)
+            return vm.name if vm else None
+
+        view = self.cluster.view
+        return Owners(view(PROJECTS), view(GIFTS), self.cluster_id(), name_of_vm)
+
+    def with_owners(self, index: Index) -> Index:
+        """Change a fresh *index* so that each backup's name says which project has it now."""
+        index.backups = [*map(self.owners().attributed, index.backups)]
+        return index
+
+    def project_id_of(self, vm_name: str) -> str:
+        """Return the id that a VM's new backup carries."""
+        project = self.cluster.view(PROJECTS).get(name := project_of(vm_name))
+        return project_id(name, project) if project and name != DEFAULT_PROJECT else ""
 
     def label_of_unknown(self, source: str | None, target: str = "") -> str:
         """Return the subject for a task whose project is unknown until the target is read, else "".
@@ -163,7 +185,8 @@ class BackupLibrary:
     ) -> lineage.Match:
         """Return the backups that *source* means, or all. Those of namesakes are marked."""
         if source is None:
-            return lineage.Match(lineage.with_namesakes_marked(index.backups, self.vms()))
+            backups = lineage.without_unowned(index.backups, usable)
+            return lineage.Match(lineage.with_namesakes_marked(backups, self.vms()))
         return lineage.match(index.backups, source, self.vms(), self.cluster_id(), usable)
 
     def choose(

@@ -17,7 +17,7 @@ from novacron.vm.backups.index import Backup
 from novacron.vm.backups.manifest import Lineage
 
 Projects = frozenset[str] | None
-"""The projects that a caller may use; None stands for all."""
+"""The projects that a caller may use; None stands for all. The node itself names none."""
 
 
 def is_own(backup: Backup, vm: Lineage) -> bool:
@@ -68,7 +68,12 @@ def existing_vm(source: str, vms: Iterable[Lineage]) -> Lineage | None:
 
 
 def is_usable(backup: Backup, usable: Projects) -> bool:
-    return usable is None or project_of(backup.vm_name) in usable
+    return usable is None or (not backup.is_unowned and project_of(backup.vm_name) in usable)
+
+
+def without_unowned(backups: Sequence[Backup], usable: Projects) -> Sequence[Backup]:
+    """To a caller who is confined to projects, the administrators' backups do not exist."""
+    return [one for one in backups if not one.is_unowned] if usable else backups
 
 
 def match(
@@ -80,10 +85,10 @@ def match(
 ) -> Match:
     """Return what *source* means in *cluster*, which has *vms*: a VM's name or id, or a backup's id.
 
-    A *source* with a project in front means only backups that were made in that project, and those
+    A *source* with a project in front means only the backups of that project, and those
     that an existing VM has left in *usable* projects.
     """
-    vm = existing_vm(source, vms)
+    vm, backups = existing_vm(source, vms), without_unowned(backups, usable)
     reached = (b for b in backups if is_within(source, b.vm_name) or (vm and is_usable(b, usable)))
     backups = with_namesakes_marked(reached, (one for one in vms if is_within(source, one.name)))
     name, id = as_name(source).lower(), short_name(source).lower()

@@ -196,6 +196,20 @@ class Verifications(SharedRecord):
     findings: tuple[Finding, ...] = ()
 
 
+class Gift(SharedRecord):
+    """The backups of one VM that a project was given: by their times, and the project in their names."""
+
+    project_id: str
+    made_in: str
+    since: float
+    until: float
+
+
+class Gifts(SharedRecord):
+    gifts: tuple[Gift, ...]
+    """The last one that includes a backup decides."""
+
+
 def _describe_omitted_target(key: str, target: Target) -> Note:
     location = target.location
     words = ["novacron", "backup", "target", "add", target.name, location.url]
@@ -244,4 +258,6 @@ SCHEDULES = _Schedules("backup-schedules", Schedule, Saved(_restore_schedule))
 MEMBER_SCHEDULES = Collection("member-backup-schedules", Schedule, Saved(_restore_member_schedule))
 """Apart, because release b6d326f0 would run them as an administrator's, and delete backups."""
 STATUS = Collection("backup-status", BackupStatus, BOOKKEEPING)
+GIFTS = Collection("backup-gifts", Gifts, BOOKKEEPING)
+"""By the id of the VM in the backups."""
 VERIFICATIONS = Collection("backup-verifications", Verifications, BOOKKEEPING)

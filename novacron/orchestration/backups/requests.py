@@ -13,6 +13,7 @@ from novacron.orchestration.frame.requests import (
     Request,
     TargetProject,
 )
+from novacron.parsing.project_names import PROJECT_PATTERN
 from novacron.vm.settings import TAG_PATTERN
 
 Weekday = Literal["mon", "tue", "wed", "thu", "fri", "sat", "sun"]
@@ -68,6 +69,20 @@ class OfBackup(ReadBackup):
     prune: bool = Field(
         True,
         description="Also free its data, which locks a large target for long. Any later prune does that too.",
+    )
+
+
+class GiveBackups(OfBackupTarget):
+    """It needs either `source` or `made_in`."""
+
+    to: str = Field(pattern=PROJECT_PATTERN, description="The name or id of the project.")
+    source: Reference | None = Field(
+        None, description=f"{_SOURCE} A name means only the backups that have no project."
+    )
+    made_in: str | None = Field(
+        None,
+        pattern=PROJECT_PATTERN,
+        description="All backups that have no project, and were made in one of this name.",
     )
 
 

@@ -38,7 +38,7 @@ from novacron.tasks.references import as_name
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
 from novacron.vm.archive.installation import UnpackedVm
-from novacron.vm.backups.index import Index
+from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.manifest import Lineage
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.errors import VmConflictError
@@ -152,6 +152,8 @@ class BackupRestores:
             # The copy belongs beside the VM, which may have changed projects since the backup.
             beside = with_project(name_beside(original.name, request.name))
             request = request.model_copy(update={"name": beside})
+        if not changes:
+            request = _in_owning_project(request, backup, reader.manifest.vm.name)
         name = _new_name(request, (changes or reader.manifest.vm).name)
         await self._check_name_free(name)
         pool = self._imports.pool_choice(task, arguments.id, request.pool)
@@ -172,7 +174,9 @@ class BackupRestores:
                 self._pools, pool, arguments.id, lambda vm: adapt(restored(vm))
             )
 
-        notes = self._notes(request, index, reader) + returning.notes if returning else []
+        notes = []
+        if returning:
+            notes = self._notes(request, index, reader, arguments.usable) + returning.notes
         origin: responses.VmOrigin = {"backup": backup_view(request.target, reader.backup)}
         if notes:
             origin["warning"] = "; ".join(notes)
@@ -194,7 +198,9 @@ class BackupRestores:
         notes += history.notes_on_restore(original, origin, name)
         return ReturningVm(vm, origin, notes, await Reservations(self._hooks).notes_on_taken(vm))
 
-    def _notes(self, request: RestoreBackup, index: Index, reader: BackupReader) -> list[str]:
+    def _notes(
+        self, request: RestoreBackup, index: Index, reader: BackupReader, usable: Projects
+    ) -> list[str]:
         notes = reader.doubts + [
             f"network {one['name']} was created like this: `{create_command(one)}`"
             for one in reader.manifest.networks
@@ -205,9 +211,11 @@ class BackupRestores:
         vm, cluster = reader.manifest.vm, reader.backup.cluster
         if cluster not in ("", self._library.cluster_id()):
             notes.append(f"the backup was made by another cluster, {cluster[:8]}")
+        elif reader.backup.is_unowned:
+            notes.append(f"the backup may be that of an earlier project {project_of(vm.name)}")
         ancestors = ancestors_of(vm.id, vm.ancestors, vm.instance_id)
         restored = Lineage(id=vm.id, name=vm.name, ancestors=ancestors)
-        candidates = self._library.match(index, request.source).backups
+        candidates = self._library.match(index, request.source, usable or frozenset()).backups
         is_gone = all(
             one.name.lower() != as_name(request.source).lower() for one in self._library.vms()
         )
@@ -216,6 +224,16 @@ class BackupRestores:
                 f"several VMs had the name {vm.name}, and this is the one with the id {vm.id[:8]}; `novacron backup list {vm.name}` shows the backups of all"
             )
         return notes
+
+
+def _in_owning_project(request: RestoreBackup, backup: Backup, made_as: str) -> RestoreBackup:
+    """A backup's project may have been renamed, or the backup given to another."""
+    if (owner := project_of(backup.vm_name)) == project_of(made_as):
+        return request
+    if request.name:
+        name = with_project(name_beside(backup.vm_name, request.name))
+        return request.model_copy(update={"name": name})
+    return request.model_copy(update={"project": request.project or owner})
 
 
 def _new_name(request: RestoreBackup, former: str) -> str:

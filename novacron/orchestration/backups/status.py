@@ -161,6 +161,7 @@ class BackupOverview:
             problems.append(f"backup target {target.name} is damaged: {index.unreadable[0]}")
         if free_bytes == 0:
             problems.append(f"backup target {target.name} is full")
+        index = index and self._library.with_owners(index)
         listing = coverage.listing_of(target, index, free_bytes, problems, clock.wall())
         return listing._replace(is_cached=is_cached)
 

@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Annotated, Final
 
 import trio
 
 from novacron.files.stored import OMITTED_IF_EMPTY
-from novacron.orchestration.backups import core, deletion_rules
+from novacron.orchestration.backups import core, deletion_rules, giving, lineage
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.lineage import Projects
 from novacron.orchestration.backups.records import MEMBER_SCHEDULES, SCHEDULES, TARGETS, Target
-from novacron.orchestration.backups.requests import AddBackupTarget, ListBackups, OfBackup
+from novacron.orchestration.backups.requests import (
+    AddBackupTarget,
+    GiveBackups,
+    ListBackups,
+    OfBackup,
+)
 from novacron.orchestration.backups.schedule_index import ScheduleIndex
 from novacron.orchestration.backups.target_secrets import seal_target
 from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.pacing import stalls
 from novacron.parsing.project_names import project_of
+from novacron.security.access.scope import ProjectScope
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Resource, Traits
@@ -163,17 +169,23 @@ class BackupTargets:
         views = (backup_view(target.name, one, whole=not index.missing_files(one)) for one in found)
         return {"backups": [*views], "namesakes": len(namesakes), "warnings": index.doubts()}
 
-    async def view_backup(
-        self, name: str, id: str, is_shown: Callable[[str], bool]
-    ) -> responses.VmBackup:
-        """Describe the backup *id* in the target *name*, if the name of its VM *is_shown*."""
+    async def view_backup(self, name: str, id: str, usable: Projects) -> responses.VmBackup:
+        """Describe the backup *id* in the target *name*, if it is of a *usable* project."""
         target = await self._library.find_target(name)
         index = await self._index(target)
         backups = self._library.match(index, None).backups
-        backup = _only_with_id([one for one in backups if is_shown(one.vm_name)], id, target.name)
+        shown = [one for one in backups if lineage.is_usable(one, usable)]
+        backup = _only_with_id(shown, id, target.name)
         return backup_view(target.name, backup, whole=not index.missing_files(backup))
 
+    async def give(self, request: GiveBackups) -> responses.GivenBackups:
+        index = await self._list(await self._library.find_target(request.target))
+        return await giving.give_requested(self._library, index.backups, request)
+
     async def _index(self, target: Target) -> Index:
+        return self._library.with_owners(await self._list(target))
+
+    async def _list(self, target: Target) -> Index:
         """List a target within the time of a call."""
         repository = self._library.repository(target)
         cached = await repository.count_cached_snapshots()
@@ -197,12 +209,11 @@ class BackupTargets:
         )
         return await self._tasks.enqueue(arguments, request.backup, caller=caller)
 
-    async def delete_for_members(
-        self, request: OfBackup, caller: str, is_listed: Callable[[str], bool]
-    ) -> Task:
-        """Delete a backup of a VM whose name *is_listed*. Raises DeniedError unless members may."""
+    async def delete_for_members(self, request: OfBackup, caller: str, scope: ProjectScope) -> Task:
+        """Delete a backup that *scope* lists. Raises DeniedError unless members may."""
         target = await self._library.find_target(request.target)
-        backups = [one for one in (await self._index(target)).backups if is_listed(one.vm_name)]
+        known = lineage.without_unowned((await self._index(target)).backups, scope.usable)
+        backups = [one for one in known if scope.lists(one.vm_name)]
         backup = _only_with_id(backups, request.backup, target.name)
         what, project = f"cannot delete backup {backup.id[:8]}", project_of(backup.vm_name)
         deletion_rules.check_deletable(backup, self._library.cluster_id(), what)
@@ -228,6 +239,10 @@ class BackupTargets:
     ) -> responses.BackupResult:
         repository, index = await self._library.open(task, arguments.target)
         backups = self._library.match(index, None).backups
+        if isinstance(arguments, MembersDeletionTask):  # It may have changed hands since the call.
+            backups = [
+                one for one in backups if lineage.is_usable(one, frozenset([arguments.project]))
+            ]
         backup = _only_with_id(backups, arguments.backup, repository.name)
         holds, what = self._library.holds, f"cannot delete backup {arguments.backup}"
         await holds.check_unheld(what, backup=backup.id, reader=reader)
@@ -281,6 +296,7 @@ def backup_view(target: str, backup: Backup, *, whole: bool = True) -> responses
         "target": target,
         "vm": backup.vm_name,
         "vm_id": backup.vm_id,
+        "project": None if backup.is_unowned else project_of(backup.vm_name),
         "namesake": backup.namesake,
         "cluster": backup.cluster or None,
         "created_at": backup.created_at,

@@ -60,7 +60,7 @@ class PastVms:
         self._seen: OrderedDict[str, str] = OrderedDict()
         """The projects of the latest VMs that this node has seen leave the catalog. Their nodes may
         be lost, or have release 290191266, and then record nothing."""
-        self._unrecorded: dict[str, dict[VmId, str]] = defaultdict(dict)
+        self._unrecorded: dict[str, dict[str, str]] = defaultdict(dict)
         """Those of them that were this node's, by shard, until the cluster state has them."""
         self._names: dict[str, int] = defaultdict(int)
         """The bits of the names that this node is to publish, by shard."""

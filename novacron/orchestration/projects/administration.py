@@ -212,12 +212,10 @@ class ProjectAdministration:
             raise _not_empty_error(what, found, remedy)
         notes = [
             f"the tokens of project {name} have ended; create new ones for {new_name}",
-            f"backups of its former VMs keep the names {name}_…: its members no longer see them, "
-            f"and those of a later project {name} would",
+            f"backups of its former VMs are now listed as {new_name}_…; those that an earlier "
+            f"release made need `novacron backup give --made-in {name} --to-project {new_name}`",
             *await self._after_removal(name),
         ]
-        if new_name in self._cluster.view(DELETIONS):
-            notes.append(f"its members now see any backups of the earlier project {new_name}")
         try:
             await copy_roles(*renamed)  # Those that were granted since the first time.
         except NovaCronError:

@@ -140,6 +140,7 @@ RULES: dict[str, Rule] = {
         f"backup.schedule.{verb}": Rule(Role.OPERATOR, changes=True)
         for verb in ("set", "pause", "resume", "delete")
     },
+    "backup.give": Rule(Role.ADMIN, changes=True),
     "backup.target.add": Rule(Role.ADMIN, changes=True),
     "backup.target.remove": Rule(Role.ADMIN, changes=True),
     "backup.target.prune": Rule(Role.ADMIN, changes=True),

@@ -25,6 +25,7 @@ ACTIVITIES: Final = {
     "backup.create": "backing up a VM",
     "backup.delete": "deleting a backup",
     "backup.detach": "detaching a backup from a VM",
+    "backup.give": "giving backups to a project",
     "backup.read": "reading backups",
     "backup.replace": "replacing a VM's disks from a backup",
     "backup.restore": "restoring a backup",

@@ -36,6 +36,9 @@ class Backup(Record):
     """Whether another VM has its name in this cluster. Not stored: set where a backup is chosen."""
     by_members: bool = False
     """Whether its schedule was one of a project's members. The name may pass to another schedule."""
+    project_id: str = ""  # of the project that made it; empty for default and earlier releases
+    is_unowned: bool = False
+    """Whether it is only the administrators'. Not stored: set where a target is listed."""
 
     @property
     def manifest_file(self) -> str:
@@ -63,6 +66,7 @@ class Backup(Record):
         tags += ["by-members"] if self.by_members else []
         tags += ["frozen"] if self.frozen else []
         tags += [f"cluster={self.cluster}"] if self.cluster else []
+        tags += [f"project-id={self.project_id}"] if self.project_id else []
         return tags + [f"file={name}:{size}" for name, size in self.files.items()]
 
 
@@ -142,4 +146,5 @@ def _from_tags(tags: Iterable[str]) -> Backup:
         by_members="by-members" in values,
         stored_bytes=int(values.get("stored", 0)),
         cluster=values.get("cluster", ""),
+        project_id=values.get("project-id", ""),
     )

@@ -98,8 +98,7 @@ async def test_projects_change_through_any_node_and_keep_their_people_when_renam
     await script.ok("GET /projects/shop")
     renamed = await ada.ok(rename, name="Store")
     assert renamed["name"] == "store"
-    assert "a later project shop would" in str(renamed["notes"])
-    assert "earlier project" not in str(renamed["notes"])
+    assert "are now listed as store_" in str(renamed["notes"])
     store = await bob.ok("GET /projects/store")
     assert (store["quota"], store["allows"]) == (shop["quota"], ["ports"])
     moved = await ada.ok("GET /projects/store/members")
@@ -111,8 +110,7 @@ async def test_projects_change_through_any_node_and_keep_their_people_when_renam
     assert await admin.ok("GET /projects/shop/members") == {"users": [], "groups": []}
     await ada.ok("DELETE /projects/shop")
     monkeypatch.setattr(members, "copy_grants", copy_grants)
-    renamed = await ada.ok("POST /projects/lab/rename", name="shop")
-    assert "backups of the earlier project shop" in str(renamed["notes"])
+    await ada.ok("POST /projects/lab/rename", name="shop")
     await ada.ok("DELETE /projects/shop")
 
     await create_vm(pair.b, "store_web")

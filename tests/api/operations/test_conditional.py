@@ -48,7 +48,7 @@ _REFUSING = {
         source.add source.import""",
     "changes no configuration": """
         vm.pause vm.resume vm.exec vm.recover vm.name.release backup.attach backup.detach
-        backup.verify backup.target.prune backup.target.unlock pool.check alert.test
+        backup.give backup.verify backup.target.prune backup.target.unlock pool.check alert.test
         environment.refresh node.doctor certificate.renew task.cancel cluster.test cluster.scrub
         cluster.backup cluster.upload_backup provider.test.begin provider.test.finish
         login.password login.redirect.begin login.redirect.finish login.device.begin

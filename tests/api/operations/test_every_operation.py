@@ -593,6 +593,8 @@ async def test_every_backup_operation_answers_as_declared(
         await call.fails("backup.attach", "vm.conflict", **on_web)
         await call.task("backup.detach", vm="web")
         await call("project.edit", project="default", allows=listing(call, "delete-backups"))
+        given = await call("backup.give", target="vault", source=backup["id"], to="default")
+        assert given["vms"] == ["web"]
         await call.task("backup.delete", target="vault", backup=backup["id"])
         await call.task("backup.target.prune", target="vault")
         await call.task("backup.target.unlock", target="vault")

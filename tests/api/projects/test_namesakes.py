@@ -11,6 +11,7 @@ from novacron.orchestration.frame.records.projects import (
     RESERVATIONS,
     Deletion,
     Project,
+    project_id,
 )
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.projects.namesakes import history_start
@@ -138,6 +139,15 @@ def test_a_restored_project_gets_no_share_of_a_newer_namesake():
     assert "lab_golden" in skipped
     restored = PROJECTS.decode(records[f"{PROJECTS.prefix}blog"])
     assert restored == Project(created_at=5, images=("base", "shop_os"))
+
+
+@pytest.mark.parametrize("is_renamed", [False, True])
+def test_a_deleted_project_is_restored_with_its_id_unless_it_was_only_renamed(is_renamed):
+    id = project_id("lab", lab := Project(created_at=1))
+    live = [DELETIONS.put("lab", Deletion(at=2))]
+    live += [PROJECTS.put("store", Project(created_at=2, first_id=id))] * is_renamed
+    [(_, restored)] = dict(plan_of([PROJECTS.put("lab", lab)], live).puts).items()
+    assert (project_id("lab", PROJECTS.decode(restored)) != id) == is_renamed
 
 
 @pytest.mark.parametrize(

@@ -60,7 +60,7 @@ class Project(SharedRecord):
     allows: tuple[str, ...] = ()
     """Of :data:`Permission`. A later release may add more, which must not hide the project."""
     first_id: Annotated[str | None, OMITTED_IF_EMPTY] = None
-    """The id from before its first rename; see :func:`project_id`."""
+    """The id from before its first rename or its restore; see :func:`project_id`."""
 
 
 class Deletion(SharedRecord):
@@ -114,7 +114,11 @@ def _restore(restore: Restore, name: str, saved: Project) -> Decision:
     ]
     deletion = restore.live(DELETIONS).get(name)
     if deletion is not None and deletion.at >= saved.created_at:
-        project = project.model_copy(update={"created_at": restore.now})
+        # With its id it gets its backups again, unless it lives on under another name.
+        id = project_id(name, saved)
+        is_renamed = any(project_id(*one) == id for one in restore.live(PROJECTS).items())
+        changes = {"created_at": restore.now, "first_id": None if is_renamed else id}
+        project = project.model_copy(update=changes)
         skipped.append(f"the tokens and grants of project {name}: they ended when it was deleted")
     what = f"the limits of project {name}" if name == DEFAULT_PROJECT else f"project {name}"
     return Decision(project, Note(what), tuple(skipped))

@@ -59,7 +59,7 @@ function restoreAll(target) {
 }
 
 const COLUMNS = [
-  { title: "VM", value: (one) => one.vm, cell: (one) => [shortName(one.vm), note(one.id.slice(0, 8)), note(one.namesake && "Another VM of this name")] },
+  { title: "VM", value: (one) => one.vm, cell: (one) => [shortName(one.vm), note(one.id.slice(0, 8)), note(one.namesake && "Another VM of this name"), note(one.project === null && "In no project")] },
   ...BACKUP_COLUMNS,
 ];
 
