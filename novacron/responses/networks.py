@@ -113,3 +113,5 @@ class VmFirewall(TypedDict):
     notes: NotRequired[list[str]]
     """What else limits the VM's traffic, and where the rules fall short."""
     rule_id: NotRequired[Annotated[str, "Only in the response to adding a rule: its id."]]
+    closed_ports: NotRequired[list[str]]
+    """The guest's ports, such as tcp:80, that publishing does not exempt from the inbound policy."""

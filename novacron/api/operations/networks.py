@@ -117,7 +117,8 @@ class Firewalls(Group):
 
     @operation("vm.firewall.edit", "PATCH /vms/{vm}/firewall")
     @members(
-        "vm:vm inbound outbound reset rules.peer:peer rules.action rules.direction rules.traffic"
+        "vm:vm inbound outbound reset closed_ports "
+        "rules.peer:peer rules.action rules.direction rules.traffic"
     )
     async def edit(self, caller: Caller, request: requests.EditFirewall) -> responses.VmFirewall:
         """Set what happens to traffic that no rule matches, or reset a VM's firewall."""

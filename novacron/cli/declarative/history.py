@@ -10,12 +10,12 @@ from novacron.cli.client_errors import NodeDeniedError
 from novacron.cli.declarative import keys
 from novacron.cli.declarative.changes import Change, kept_values
 from novacron.cli.declarative.cluster import Cluster, View
+from novacron.cli.declarative.values import limits_ports
 from novacron.cli.declarative.vm_changes import DEAD_RULES
 from novacron.cli.declarative.vm_creation import create_request
 from novacron.cli.declarative.vm_state import ROOT_DISK, attachment, read_firewall
 from novacron.orchestration.frame.hardware_requests import implied_fields
 from novacron.orchestration.frame.requests import NewNic
-from novacron.orchestration.networks.firewall_rules import parse_traffic
 from novacron.placement.processors import AUTO
 from novacron.vm.settings import SETTINGS
 
@@ -50,7 +50,7 @@ def note_history(
     )
     if (dead := current["firewall"]["dead_rules"]) and DEAD_RULES not in change.differences:
         firewall.append(f"rules: {dead} for deleted VMs")
-    firewall += _kept_port_rules(current["firewall"])
+    firewall += _kept_port_rules(current["firewall"], wanted.get("firewall", {}))
     change.note_kept(
         [
             *kept_values(keys.VM, wanted, current, initial),
@@ -76,21 +76,21 @@ def note_open_policies(change: Change, wanted: View, current: View) -> None:
             )
 
 
-def _kept_port_rules(firewall: View) -> Iterator[str]:
-    """On a new VM, a published port is open to everyone exactly if no rule allows it by number."""
-    allowed = [
-        parse_traffic(rule["traffic"])
-        for rule in firewall["rules"]
-        if (rule["action"], rule["direction"]) == ("allow", "in")
-    ]
+def _kept_port_rules(firewall: View, declared: View) -> Iterator[str]:
+    """On a new VM, a published port is open to everyone unless a rule or the file closes it."""
     for line in (one for one in firewall.get("effective", ()) if one["origin"] == "published"):
-        protocol, _, port = line["traffic"].partition(":")
-        is_named = any(
-            kind == protocol and ports and ports[0] <= int(port) <= ports[1]
-            for kind, ports in allowed
-        )
-        if is_named == (line["action"] == "allow"):
-            yield f"published port {line['traffic']}: {'open to everyone' if is_named else 'closed'}"
+        port = line["traffic"]
+        if port in declared.get("closed_ports", ()):
+            continue
+        is_named = any(limits_ports(rule, port) for rule in firewall["rules"])
+        if is_named and line["action"] == "allow":
+            yield f"published port {port}: open to everyone"
+        elif (
+            not is_named
+            and line["action"] == "deny"
+            and not ("closed_ports" in declared and port in firewall["closed_ports"])
+        ):
+            yield f"published port {port}: closed"
 
 
 def _initial_values(wanted: View) -> dict[str, Any]:

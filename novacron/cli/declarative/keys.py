@@ -21,6 +21,7 @@ from novacron.cli.vm.setting_options import PARSERS
 from novacron.orchestration.backups.requests import SetBackupSchedule
 from novacron.orchestration.frame.records.pairings import DEFAULT_MIN_HISTORY_SECONDS
 from novacron.orchestration.frame.requests import CreateVm, NewNic
+from novacron.orchestration.networks.firewall_rules import parse_guest_port
 from novacron.orchestration.networks.requests import CreateNetwork, EditFirewall
 from novacron.orchestration.projects.requests import ProjectSettings
 from novacron.orchestration.sites.pairing.requests import GrantChanges
@@ -257,6 +258,13 @@ FIREWALL: Keys = {
         several(lambda text: [values.read_rule(text)]),
         write=lambda rules: [*map(values.write_rule, rules)],
         about="Such as `allow tcp:22 from 10.0.0.0/8` or `deny any to network:backend`. The first match decides.",
+    ),
+    **_field(
+        EditFirewall,
+        "closed_ports",
+        several(lambda text: [parse_guest_port(text)]),
+        same=same_names,
+        about="The guest's ports, such as `tcp:5432`, that only the rules open although they are published. Needs `inbound: deny`.",
     ),
 }
 

@@ -13,6 +13,10 @@ from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 if TYPE_CHECKING:
     from novacron import responses
 
+NEVER_IN_A_FILE = (
+    "# Without the pairing itself and its addresses, which `site add` and `site join` set.\n"
+)
+
 
 def format_site(site: responses.Site, status: responses.SiteOverview, project: str) -> str:
     """Return a file that changes nothing. It is for *project*, or else for ``default``."""
@@ -32,4 +36,8 @@ def format_site(site: responses.Site, status: responses.SiteOverview, project: s
         remarks.append(f"# Without protection {stored['name']}, which {why}.\n")
     document = {"project": project} if project else {}
     grants = {site["name"]: keys.written(keys.GRANT, site["grants"])}
-    return "".join(remarks) + dump({**document, "sites": grants, "protections": protections})
+    return (
+        "".join(remarks)
+        + dump({**document, "sites": grants, "protections": protections})
+        + NEVER_IN_A_FILE
+    )

@@ -156,6 +156,15 @@ def read_peer(text: str) -> str:
     return parse_subnet(text) or f"vm:{kind}"
 
 
+def limits_ports(rule: Mapping[str, Any], port: str = "") -> bool:
+    """Return whether a rule takes over from the rule of a published *port*, or else of any port."""
+    protocol, ports = parse_traffic(rule["traffic"])
+    if (rule["action"], rule["direction"]) != ("allow", "in") or ports is None:
+        return False
+    theirs, _, number = port.partition(":")
+    return not port or (theirs == protocol and ports[0] <= int(number) <= ports[1])
+
+
 def peer_name(rule: Mapping[str, Any], kind: str) -> str:
     """Return the name of a rule's peer if it is a *kind* (vm or network), or else nothing."""
     found, _, name = (rule["peer"] or "").partition(":")

@@ -92,6 +92,7 @@ class _VmComparison:
         self._wanted = wanted
         self._current = current
         self._edit: dict[str, Any] = {}
+        self._exposes_ports = False
 
     def run(self) -> None:
         """List the calls in an order that works: settings may refer to disks and NICs."""
@@ -138,7 +139,9 @@ class _VmComparison:
         if self._keeps_running:
             self._note_effects(edit)
         settings.refuse("fixed when the VM is created")
-        if state == "running":
+        if state == "running" and self._exposes_ports:
+            self._change.refused.append("start: a port that the file closes would be open")
+        elif state == "running":
             self._call("POST", "/start", {})
 
     def _note_effects(self, edit: View) -> None:
@@ -260,6 +263,17 @@ class _VmComparison:
             )
         return {"model": model}
 
+    def _compare_closed_ports(self, firewall: Comparison, wanted: list[str], current: View) -> None:
+        stored = {*current["closed_ports"]}
+        # A rule closes a published port too, but only until it is replaced.
+        by_rules = () if "rules" in firewall.differing else current["limited_ports"]
+        if stored <= {*wanted} <= stored.union(by_rules):
+            del firewall.differing["closed_ports"]
+        elif not current["knows_closed_ports"]:
+            firewall.refuse(f"needs a newer release on {self._current['node']}", "closed_ports")
+            firewall.refuse("could open the closed ports", "rules")
+            self._exposes_ports = True
+
     def _compare_firewall(self, wanted: View, current: View) -> None:
         firewall = Comparison(self._change, keys.FIREWALL, wanted, current, "firewall: ")
         # A rule for a VM at another site looks dead, but matches again when the VM returns.
@@ -267,9 +281,11 @@ class _VmComparison:
         if "rules" in wanted and current["dead_rules"] and prunes:
             firewall.differing["rules"] = wanted["rules"]
             self._change.differences.append(DEAD_RULES)
+        if "closed_ports" in firewall.differing:
+            self._compare_closed_ports(firewall, wanted["closed_ports"], current)
         # In one call, so that the VM is never without its rules.
         self._patch("/firewall", dict(firewall.differing))
-        firewall.take("inbound", "outbound")
+        firewall.take("inbound", "outbound", "closed_ports")
         if "rules" in firewall.differing:
             old, new = ([*map(write_rule, one["rules"])] for one in (current, wanted))
             self._change.differences += [

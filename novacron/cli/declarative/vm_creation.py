@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from novacron.cli.declarative.cluster import View
 from novacron.cli.declarative.keys import RELATIONS
-from novacron.cli.declarative.values import peer_name
+from novacron.cli.declarative.values import limits_ports, peer_name
 from novacron.cli.declarative.vm_state import ROOT_DISK
 from novacron.cli.sizes import parse_disk_size
 from novacron.cli.vm.create import DEFAULT_ISO_DISK_SIZE
@@ -65,6 +65,10 @@ def without_vms(wanted: View, absent: Collection[str]) -> dict[str, Any]:
         found[field] = [name for name in found[field] if name.lower() not in absent]
     if rules := found.get("firewall", {}).get("rules"):
         kept = [rule for rule in rules if peer_name(rule, "vm") not in absent]
+        if found["firewall"].get("inbound") == "deny":
+            # Without its rule, a published port would be open to everyone meanwhile.
+            missing = (rule for rule in rules if rule not in kept and limits_ports(rule))
+            kept += [rule | {"action": "deny", "peer": None} for rule in missing]
         found["firewall"] = found["firewall"] | {"rules": kept}
     return found
 

@@ -7,11 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import yaml
 
-from novacron.cli.client_errors import NodeDeniedError
 from novacron.cli.declarative import keys
 from novacron.cli.declarative.cluster import Cluster, View
-from novacron.cli.declarative.values import read_peer, write_rule
-from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
+from novacron.cli.declarative.values import read_peer
 from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.settings import SETTINGS
 
@@ -20,7 +18,8 @@ if TYPE_CHECKING:
 
 ROOT_DISK = "root"
 NEEDS_STOP = "needs the VM stopped; stop it and apply again"
-_FOREIGN = " (in another project)"
+FOREIGN_PEER = " (in another project)"
+GONE_PEER = " (gone)"
 
 
 def read_state(cluster: Cluster, vm: responses.Vm, fields: Collection[str]) -> dict[str, Any]:
@@ -91,7 +90,7 @@ def _nic(nic: responses.NicView) -> dict[str, Any]:
 
 def _peer(cluster: Cluster, shown: str) -> str:
     """No file can name a VM of another project, so its rule differs from all of a file's."""
-    return f"vm:{shown}" if shown.endswith(_FOREIGN) else cluster.names.peer(read_peer(shown))
+    return f"vm:{shown}" if shown.endswith(FOREIGN_PEER) else cluster.names.peer(read_peer(shown))
 
 
 def read_firewall(cluster: Cluster, vm_id: str) -> dict[str, Any]:
@@ -103,9 +102,20 @@ def read_firewall(cluster: Cluster, vm_id: str) -> dict[str, Any]:
         }
         for rule in firewall["rules"]
         # A rule for a deleted VM matches nothing, also not a new VM of that name.
-        if not (rule["peer"] or "").endswith(" (gone)")
+        if not (rule["peer"] or "").endswith(GONE_PEER)
     ]
-    return {**firewall, "rules": rules, "dead_rules": len(firewall["rules"]) - len(rules)}
+    published = [one for one in firewall.get("effective", ()) if one["origin"] == "published"]
+    return {
+        **firewall,
+        "rules": rules,
+        "stored_rules": firewall["rules"],
+        "dead_rules": len(firewall["rules"]) - len(rules),
+        "closed_ports": firewall.get("closed_ports", []),
+        "knows_closed_ports": "closed_ports" in firewall,  # Release 290191266 does not.
+        # The published ports that are not open to everyone, and those that are.
+        "limited_ports": [one["traffic"] for one in published if one["action"] == "deny"],
+        "open_ports": [one["traffic"] for one in published if one["action"] == "allow"],
+    }
 
 
 def attachment(nic: View) -> str:
@@ -156,32 +166,3 @@ _Dumper.add_representer(str, _Dumper.represent_text)
 
 def dump(document: View) -> str:
     return yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=2**20)
-
-
-def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
-    """Return a file that changes nothing of *vm*, and creates it again if it is deleted."""
-    cluster.enter(project_of(vm["name"]))
-    vm = cluster.names.vm(vm)
-    fields, remark = ["firewall"] if vm.get("networks") else [], ""
-    try:
-        state = read_state(cluster, vm, [*fields, "user_data"])
-    except NodeDeniedError:
-        state = read_state(cluster, vm, fields)
-        remark = "# Without ssh_keys and user_data, which only an operator may read.\n"
-    rules = state.get("firewall", {}).get("rules", ())
-    if any((rule["peer"] or "").endswith(_FOREIGN) for rule in rules):
-        del state["firewall"]["rules"]
-        remark += "# Without the firewall's rules, because one names a VM of another project:\n"
-        remark += "".join(f"#   {write_rule(rule)}\n" for rule in rules)
-    state |= {"node": None, "cpu_model": state["cpu_model"] or None}
-    state |= {"uuid": state["uuid"] or None, "vmgenid": vm.get("vmgenid")}
-    if not state["disks"]:
-        state["pool"] = next((one["pool"] for one in vm["disks"] if one["kind"] == "seed"), None)
-    for nic in state["nics"]:
-        if nic.get("bridge"):
-            del nic["mac"]  # A new VM cannot ask for it.
-    # Older releases do not know the key, so a file has it only if it could go elsewhere without.
-    is_elsewhere = {cluster.project, cluster.selected_project} - {DEFAULT_PROJECT, ""}
-    project = {"project": cluster.project} if is_elsewhere else {}
-    document = {**project, "vms": {vm["name"]: as_declaration(state)}}
-    return remark + dump(document)

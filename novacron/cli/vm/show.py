@@ -162,7 +162,7 @@ def show_vm_details(args: argparse.Namespace) -> int:
 
 def _format_yaml(args: argparse.Namespace, vm: responses.Vm) -> str:
     from novacron.cli.declarative.cluster import Cluster
-    from novacron.cli.declarative.vm_state import format_yaml
+    from novacron.cli.declarative.vm_export import format_yaml
 
     with TaskRunner(argparse.Namespace(**vars(args) | {"quiet": True, "at_node": None})) as runner:
         return format_yaml(Cluster(runner), vm).removesuffix("\n")

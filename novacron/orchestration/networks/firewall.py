@@ -17,6 +17,7 @@ from novacron.orchestration.networks.effective_firewall import Directory
 from novacron.orchestration.networks.firewall_peers import name_peers
 from novacron.orchestration.networks.firewall_rules import (
     open_ports,
+    parse_guest_port,
     parse_subnet,
     parse_traffic,
     rule_id,
@@ -156,9 +157,13 @@ class Firewalls:
         if request.rules or "deny" in policies.values():
             _check_has_filtered_nic(vm)
         rules = [await self._build_rule(vm, one) for one in request.rules or ()]
+        changes: dict[str, object] = {**policies}
+        if request.closed_ports is not None:
+            closed = map(parse_guest_port, request.closed_ports)
+            changes["closed_ports"] = tuple(dict.fromkeys(closed))
 
         def edited(firewall: Firewall, _: Vm) -> Firewall:
-            firewall = (Firewall() if request.reset else firewall).model_copy(update=policies)
+            firewall = (Firewall() if request.reset else firewall).model_copy(update=changes)
             return firewall if request.rules is None else with_rules(firewall, rules)
 
         return await self._change(request, edited)

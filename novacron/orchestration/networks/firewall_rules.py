@@ -62,6 +62,18 @@ def format_published(port: Publish) -> str:
     return f"{port.protocol}:{port.guest_port}"
 
 
+def parse_guest_port(text: str) -> str:
+    """Return one TCP or UDP port as :func:`format_published` has it. Raises VmInvalidError."""
+    protocol, ports = parse_traffic(text)
+    if ports is None or ports[0] != ports[1]:
+        raise VmInvalidError(
+            f"invalid closed port {text!r}",
+            why="it is not one TCP or UDP port",
+            remedy="list each of the guest's ports, such as tcp:80",
+        )
+    return f"{protocol}:{ports[0]}"
+
+
 def parse_subnet(text: str) -> str | None:
     """Return an address or subnet in CIDR notation; None for a name. Raises VmInvalidError."""
     if not re.search(r"[:/,\s]|^[0-9.-]+\.[0-9*]*$", text):

@@ -71,6 +71,7 @@ def firewall_view(
         ],
         "effective": [*_anti_spoofing_lines(ports, nics), *_implied_lines(ports, nics), *lines],
         "notes": list(dict.fromkeys(notes)),
+        "closed_ports": [*firewall.closed_ports],
     }
 
 

@@ -168,3 +168,8 @@ class EditFirewall(OfVm):
     rules: tuple[NewFirewallRule, ...] | None = Field(
         None, max_length=1000, description="Replaces all rules at once; implies no policy."
     )
+    closed_ports: tuple[Annotated[str, Field(max_length=32)], ...] | None = Field(
+        None,
+        max_length=1000,
+        description="The guest's ports, such as tcp:80, that publishing does not exempt from the inbound policy. Replaces them all.",
+    )
