@@ -25,6 +25,7 @@ class SharedRecord(BaseModel):
 
 
 T = TypeVar("T", bound=SharedRecord)
+T_contra = TypeVar("T_contra", bound=SharedRecord, contravariant=True)
 
 
 class Note(Record):
@@ -65,7 +66,7 @@ class Restore(Protocol):
 Access = Literal["tokens", "people"]
 
 
-class Saved(Generic[T]):
+class Saved(Generic[T_contra]):
     """The rule of a collection that a backup holds, and whose missing records a restore adds.
 
     *if_missing* decides how a record returns, and names it. Whatever would delete data must return
@@ -76,9 +77,9 @@ class Saved(Generic[T]):
 
     def __init__(
         self,
-        if_missing: Callable[[Restore, str, T], Decision] | None,
+        if_missing: Callable[[Restore, str, T_contra], Decision] | None,
         *,
-        if_present: Callable[[T, T], Decision] | None = None,
+        if_present: Callable[[T_contra, T_contra], Decision] | None = None,
         access: Access | None = None,
     ) -> None:
         self.if_missing = if_missing
@@ -86,7 +87,7 @@ class Saved(Generic[T]):
         self.access = access
 
 
-class Omitted(Generic[T]):
+class Omitted(Generic[T_contra]):
     """The rule of a collection that no backup holds, and that no restore writes.
 
     Both commands name each record by *describe*, which returns None for one that nobody misses.
@@ -94,15 +95,15 @@ class Omitted(Generic[T]):
     """
 
     def __init__(
-        self, kind: Note | None, describe: Callable[[str, T], Note | None] | None = None
+        self, kind: Note | None, describe: Callable[[str, T_contra], Note | None] | None = None
     ) -> None:
         self.kind = kind
         self.describe = describe
 
 
-BOOKKEEPING: Final = Saved[Any](None)
+BOOKKEEPING: Final = Saved[SharedRecord](None)
 """For records that no operator has asked for: they return as they were, and are only counted."""
-TRANSIENT: Final = Omitted[Any](None)
+TRANSIENT: Final = Omitted[SharedRecord](None)
 """For records that do harm once they are outdated, and that no operator has to add again."""
 
 

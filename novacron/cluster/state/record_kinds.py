@@ -56,7 +56,8 @@ class RecordKinds:
 
     def split(self, live: Mapping[str, bytes]) -> tuple[dict[str, bytes], dict[str, Note]]:
         """Return the records that a backup holds, and its :attr:`Backup.omitted`."""
-        records, omitted = {}, {}
+        records: dict[str, bytes] = {}
+        omitted: dict[str, Note | None] = {}
         for key, value in live.items():
             prefix = prefix_of(key)
             collection = self.by_prefix.get(prefix)

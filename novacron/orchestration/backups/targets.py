@@ -138,7 +138,7 @@ class BackupTargets:
         if await secrets.can_seal():
             stored = await seal_target(secrets, target)
         await collections.update(TARGETS, target.name, replace)
-        return {**_target_view(target), "created": created}
+        return {**_target_view(target), "created": created, "warnings": []}
 
     async def remove(self, name: str) -> responses.Deleted:
         """Forget a target and its secrets; its backups stay."""
