@@ -158,6 +158,9 @@ class ClusterVmNames(Protocol):
 
     async def reserve(self, name: str, vm_id: VmId) -> None: ...
 
+    async def is_reported(self, vm_id: str) -> bool:
+        """Return whether another node that responds lists the VM, whatever the catalog says."""
+
     def reconcile(self, name: str) -> None:
         """Update the cluster's claim on *name* after a local reservation has ended."""
 
@@ -404,7 +407,6 @@ class Hooks:
         self.before_task: Hook[Callable[[Task], Awaitable[None]]] = Hook()
         # nodes
         self.vm_names: Hook[ClusterVmNames] = Hook()
-        self.vm_history: Hook[VmHistory] = Hook()
         self.peer_releases: Hook[Callable[[], Sequence[PeerRelease]]] = Hook()
         # guest_networks
         self.nic_claims: Hook[NicClaims] = Hook()
@@ -413,6 +415,7 @@ class Hooks:
         self.connect_port: Hook[ConnectPort] = Hook()
         # storage: takes the task that holds a VM, the VM's id, and a temporary snapshot's name
         self.remove_snapshot: Hook[Callable[[TaskContext, VmId, str], Awaitable[None]]] = Hook()
+        self.vm_history: Hook[VmHistory] = Hook()
         # projects
         self.projects: Hook[ProjectRules] = Hook()
         self.has_project_record: FunctionHook[[str], Awaitable[bool]] = FunctionHook(_has_no_record)

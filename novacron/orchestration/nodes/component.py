@@ -29,7 +29,6 @@ class Nodes(Feature["NodeServices"]):
         super().__init__(orchestration, vms)
         self._environment = environment
         self._provide(orchestration.hooks.vm_names, lambda services: services.names)
-        self._provide(orchestration.hooks.vm_history, lambda services: services.history)
         self._provide(orchestration.hooks.peer_releases, lambda services: services.peer_releases)
 
     async def is_needed_by_running_vms(self) -> bool:

@@ -209,6 +209,15 @@ class VmNameRegistry:
         """Raise VmUnresponsiveError if one of the *silent* nodes may have the VM *reference*."""
         await VmAbsence(self._cluster, VM_NAMES, self.past, silent).check(reference)
 
+    async def is_reported(self, vm_id: str) -> bool:
+        def is_listed() -> bool:
+            responding = (one for one in self._neighbours.cached() if one.state == "answers")
+            return any(vm_id in one.vms.ids() for one in responding)
+
+        if is_listed():  # That node may have deleted it since its last report.
+            await self._neighbours.query_all(vms_only=True)
+        return is_listed()
+
     def recorded_holder(self, reference: str) -> str:
         """Return the id of the only node that has a VM by this name or full id, if that is known.
 

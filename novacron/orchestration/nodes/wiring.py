@@ -19,7 +19,6 @@ from novacron.orchestration.nodes.own import OwnHost
 from novacron.orchestration.nodes.renames import follow_renames
 from novacron.orchestration.nodes.reports import HostGossip
 from novacron.orchestration.nodes.scrubs import Scrubs
-from novacron.orchestration.nodes.vm_history.service import VmHistoryService
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.vm.versions import SPEC_VERSION
 
@@ -54,7 +53,6 @@ class NodeServices(FeatureServices):
         self.forwarder = Forwarder(
             peers, self.neighbours, self.names, host.inventory, host.tasks, vms.trash_store
         )
-        self.history = VmHistoryService(host.inventory, context, self.neighbours)
         self.departures = Departures(context)
         self.scrubs = Scrubs(context, host.tasks, self.departures)
         serve_spec_version(peers)
@@ -93,7 +91,6 @@ class NodeServices(FeatureServices):
             self.names.controller,
             self.names.past.controller,
             self.departures.controller,
-            self.history.controller,
             follow_renames(self._host.inventory, self.neighbours, self._wait_for_peer),
         )
 

@@ -276,7 +276,6 @@ class VmImports:
             await driver_for(self._pools, duplicate.pool).delete_image(duplicate.id)
         images = {**self._inventory.images, **{image.id: image for image in new_images}}
         notes += notes_on_protection(vm, images, self._pools.all())
-        history = await self._history.use()
         async with self._admission.claiming(vm, Purpose.IMPORT), AsyncExitStack() as claims:
             named = [
                 await claims.enter_async_context(self._names.claimed(image, exact=False))
@@ -306,7 +305,8 @@ class VmImports:
                 for image in named:
                     self._inventory.cache_image(image)
                 self._inventory.cache(vm)
-                await history.follow_to(vm)
+                if (history := self._history.loaded) is not None:
+                    await history.follow_to(vm)
 
     async def _before_start(self, vm: Vm) -> list[str]:
         needs = await self._admission.before_start(vm)

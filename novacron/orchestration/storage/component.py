@@ -29,6 +29,7 @@ class Storage(Feature["StorageServices"]):
             orchestration.hooks.remove_snapshot,
             lambda services: services.temporary_snapshots.remove,
         )
+        self._provide(orchestration.hooks.vm_history, lambda services: services.history)
 
     def build(self) -> StorageServices:
         from novacron.orchestration.storage.wiring import StorageServices

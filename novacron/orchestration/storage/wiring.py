@@ -13,6 +13,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.pool_sharing import PoolSharing
 from novacron.orchestration.host.wiring import load_given_up_pools
+from novacron.orchestration.nodes.vm_history.service import VmHistoryService
 from novacron.orchestration.storage.clones import Clones
 from novacron.orchestration.storage.disk_moves import DiskMoves
 from novacron.orchestration.storage.disks import Disks
@@ -50,6 +51,7 @@ class StorageServices(FeatureServices):
         self.disk_moves = DiskMoves(host, overlays, store, self.restores)
         self.clones = Clones(host, overlays, self.snapshots, reservations)
         self.exports = VmExports(host, self.temporary_snapshots)
+        self.history = VmHistoryService(host.inventory, context)
         revival = FolderRecovery(host, context, self.restores, store, reservations)
         self.trash = Trash(host, self.snapshots, self.disks, revival, self.pools, context.own.name)
         self.firmware = self.trash.firmware
@@ -77,6 +79,7 @@ class StorageServices(FeatureServices):
         return (
             self.temporary_snapshots.controller,
             self.trash.controller,
+            self.history.controller,
             self.shared_pools.controller,
             self.shared_pools.reports.controller,
         )

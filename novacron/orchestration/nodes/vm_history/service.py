@@ -19,7 +19,6 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.hooks import Origin
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.relations import named_ids
-from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.nodes.vm_history import lines
 from novacron.orchestration.nodes.vm_history.core import ancestors_of
@@ -40,8 +39,8 @@ RETRY_SECONDS: Final = 2.0
 class VmHistoryService:
     """Implements :class:`novacron.orchestration.host.hooks.VmHistory`."""
 
-    def __init__(self, inventory: Inventory, context: NodeContext, neighbours: Neighbours) -> None:
-        self._inventory, self._neighbours = inventory, neighbours
+    def __init__(self, inventory: Inventory, context: NodeContext) -> None:
+        self._inventory = inventory
         self._cluster, self._own, self._hooks = context.cluster, context.own, context.hooks
         self._peers = context.peers
         self.controller = Controller(
@@ -112,20 +111,14 @@ class VmHistoryService:
         if not self._kin.has_descendant(id) or not self._outdated(id):
             return None
         await self._cluster.refresh()
-        # The catalog may not yet have a VM that has just moved, or a report still a deleted one.
-        if self._is_reported(id):
-            await self._neighbours.query_all(vms_only=True)
-        if self._is_reported(id) or not self._has_quorum():
+        # The catalog may lack a living VM, as just after the cluster state was reset.
+        names = await self._hooks.vm_names.use()
+        if await names.is_reported(id) or not self._has_quorum():
             return RETRY_SECONDS
         for vm in self._outdated(id):
             with suppress(VmNotFoundError):
                 await self._inventory.modify(vm.id, partial(self._with_heir, id))
         return None
-
-    def _is_reported(self, id: str) -> bool:
-        return any(
-            id in one.vms.ids() for one in self._neighbours.cached() if one.state == "answers"
-        )
 
     def _outdated(self, id: str) -> list[Vm]:
         vms = map(self._inventory.get, self._kin.local_referrers(id))
