@@ -45,6 +45,7 @@ class Backups(Feature["BackupServices"]):
         super().__init__(orchestration, nodes, storage, images, networks)
         self._security = security
         self._provide(orchestration.hooks.live_restores, lambda services: services.live_copies)
+        self._promise(lambda services: services.backup_promises.of)
         orchestration.hooks.schedule_names.provide(self._schedule_names)
         orchestration.hooks.schedules_lost_by.provide(self._schedules_lost_by)
 

@@ -6,7 +6,7 @@ cluster. Otherwise the original may live on, and its schedule lets them expire.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from novacron.orchestration.backups import core, findings, lineage
@@ -86,9 +86,12 @@ def vm_view(
             if failure := findings.failure(found, schedules):
                 problems.append((failure.outcome, findings.describe(failure, name)))
             for schedule in (one for one in active if one.target == name):
-                problems += _lateness(schedule, own, good, found, now)
-        if error := status.failure(name, schedules):
-            problems.append(("failed", f"its last backup to {name} failed: {error}"))
+                if good is None:
+                    problems.append(("no backup", ""))
+                elif late := lateness(schedule, good.created_at, own, found, now):
+                    problems.append(("overdue", late))
+        if failed := failed_attempt(name, status, schedules):
+            problems.append(("failed", failed))
     states = {state for state, _ in problems}
     if not any(one["last_good_backup"] for one in copies):
         states.add("no backup")
@@ -105,20 +108,22 @@ def vm_view(
     }
 
 
-def _lateness(
+def failed_attempt(target: str, status: BackupStatus, schedules: Mapping[str, Schedule]) -> str:
+    error = status.failure(target, schedules)
+    return error and f"its last backup to {target} failed: {error}"
+
+
+def lateness(
     schedule: Schedule,
+    backed_up_at: float,
     own: Sequence[Backup],
-    good: Backup | None,
     found: Sequence[Finding],
     now: float,
-) -> Iterator[tuple[str, str]]:
-    """Yield the state and the sentence for what *schedule* should have done by now."""
-    if good is None:
-        yield "no backup", ""
-        return
-    if is_overdue(schedule, good.created_at, now):
-        yield "overdue", f"its backup by schedule {schedule.name} is overdue"
-    elif schedule.verify != "never":
+) -> str:
+    """Return a sentence on what *schedule* should have done by now, if there is anything."""
+    if is_overdue(schedule, backed_up_at, now):
+        return f"its backup by schedule {schedule.name} is overdue"
+    if schedule.verify != "never":
         due_at = findings.verification_due_at(schedule, found, now)
         asked_at = core.next_run(schedule, max(schedule.verify_since, schedule.resumed_at))
         # A VM may have joined the schedule lately. Its oldest backup says so only for hours,
@@ -127,7 +132,8 @@ def _lateness(
             one.schedule == schedule.name and one.created_at < now - OVERDUE_SECONDS for one in own
         )
         if has_waited and max(due_at, asked_at) < now - VERIFICATION_OVERDUE_SECONDS:
-            yield "overdue", f"its verification by schedule {schedule.name} is overdue"
+            return f"its verification by schedule {schedule.name} is overdue"
+    return ""
 
 
 def _copy_view(

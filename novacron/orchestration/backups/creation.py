@@ -14,6 +14,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.files.stored import OMITTED_IF_EMPTY
+from novacron.orchestration.backups import last_backups
 from novacron.orchestration.backups.library import BackupLibrary, byte_progress
 from novacron.orchestration.backups.network_definitions import definition_of, definitions_for
 from novacron.orchestration.backups.records import (
@@ -135,6 +136,8 @@ class BackupCreation:
                 status.done[arguments.schedule] = arguments.due_at
 
         self._library.update_status(arguments.vm, record_success)
+        if record_of_target := self._library.targets.get(target):
+            last_backups.note_created(self._library.cluster, record_of_target, backup)
         result: responses.BackupCreationResult = {
             "backup": backup_view(target, backup),
             "read_bytes": read_bytes,

@@ -19,17 +19,17 @@ class DeletionNotAllowedError(DeniedError):
 
 def may_delete(cluster: ClusterRecords, project: str) -> bool:
     """Return what this node's replica says, which is enough to show, and to refuse."""
-    return _allows(cluster.view(PROJECTS).get(project))
+    return allows(cluster.view(PROJECTS).get(project))
 
 
-def _allows(record: Project | None) -> bool:
+def allows(record: Project | None) -> bool:
     return record is not None and DELETE_BACKUPS in record.allows
 
 
 async def check_permitted(cluster: ClusterRecords, project: str, what: str) -> None:
     """Raises DeletionNotAllowedError, or StateError without a quorum."""
     record, _ = await (await cluster.start()).read(PROJECTS, project)
-    if not _allows(record):
+    if not allows(record):
         raise _not_allowed(project, what)
 
 

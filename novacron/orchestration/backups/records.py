@@ -210,6 +210,21 @@ class Gifts(SharedRecord):
     """The last one that includes a backup decides."""
 
 
+class LastBackup(SharedRecord):
+    """A VM's last backup in one target. The key is ``TARGET/VM_ID``.
+
+    Apart from :class:`BackupStatus`, because any node may delete a backup.
+    """
+
+    location: str
+    as_of: float
+    """The time of the last backup that it accounts for, which may have been deleted since."""
+    created_at: float = 0.0
+    """0 if none is left."""
+    vm_name: str = ""
+    """The VM's name at that time, and so the backup's project; empty if that is unknown."""
+
+
 def _describe_omitted_target(key: str, target: Target) -> Note:
     location = target.location
     words = ["novacron", "backup", "target", "add", target.name, location.url]
@@ -260,4 +275,5 @@ MEMBER_SCHEDULES = Collection("member-backup-schedules", Schedule, Saved(_restor
 STATUS = Collection("backup-status", BackupStatus, BOOKKEEPING)
 GIFTS = Collection("backup-gifts", Gifts, BOOKKEEPING)
 """By the id of the VM in the backups."""
+LAST_BACKUPS = Collection("last-backups", LastBackup, BOOKKEEPING)
 VERIFICATIONS = Collection("backup-verifications", Verifications, BOOKKEEPING)

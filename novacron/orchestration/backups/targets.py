@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import trio
 
 from novacron.files.stored import OMITTED_IF_EMPTY
-from novacron.orchestration.backups import core, deletion_rules, giving, lineage
+from novacron.orchestration.backups import core, deletion_rules, giving, last_backups, lineage
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.lineage import Projects
 from novacron.orchestration.backups.records import MEMBER_SCHEDULES, SCHEDULES, TARGETS, Target
@@ -248,6 +248,8 @@ class BackupTargets:
         await holds.check_unheld(what, backup=backup.id, reader=reader)
         task.progress("deleting the backup and freeing space")
         await repository.delete(index, [backup], held=holds.files, prunes=not arguments.skips_prune)
+        if target := self._library.targets.get(arguments.target):
+            last_backups.note_deleted(self._library.cluster, target, index, backup)
         return {"backup": backup_view(repository.name, backup)}
 
     async def prune(self, name: str, caller: str) -> Task:

@@ -11,6 +11,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.backups import findings
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import (
+    LAST_BACKUPS,
     VERIFICATIONS,
     Finding,
     Outcome,
@@ -127,11 +128,13 @@ class VerificationLog:
         """Forget removed targets, and deleted VMs that have no backup left in *target*."""
         cluster = self._library.cluster
         known = {vm.id for vm in self._library.vms()} | {one.vm_id for one in index.backups}
-        for key in {*cluster.view(VERIFICATIONS), *self._own} if cluster.is_complete else ():
+        keys = {*cluster.view(VERIFICATIONS), *cluster.view(LAST_BACKUPS), *self._own}
+        for key in keys if cluster.is_complete else ():
             name, _, vm_id = key.partition("/")
             if name not in self._library.targets or (name == target and vm_id not in known):
                 self._own.pop(key, None)
                 cluster.publish(VERIFICATIONS, key, lambda _: None)
+                cluster.publish(LAST_BACKUPS, key, lambda _: None)
 
 
 def _key(target: Target, vm_id: VmId) -> str:

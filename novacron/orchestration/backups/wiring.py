@@ -14,6 +14,7 @@ from novacron.orchestration.backups.live_restores import LiveRestores
 from novacron.orchestration.backups.locks import TargetLocks, restic_node
 from novacron.orchestration.backups.probes import TargetProbes
 from novacron.orchestration.backups.process_copies import ClusterCopies
+from novacron.orchestration.backups.promises import BackupPromises
 from novacron.orchestration.backups.removed_targets import RemovedTargets
 from novacron.orchestration.backups.restore_nodes import RestoreNodes
 from novacron.orchestration.backups.restores import BackupRestores
@@ -63,6 +64,7 @@ class BackupServices(FeatureServices):
         self.removed_targets = RemovedTargets(host, context.cluster)
         log = VerificationLog(library, host.events)
         self.overview = BackupOverview(library, log, nodes.neighbours)
+        self.backup_promises = BackupPromises(library, log)
         self.schedules = BackupSchedules(library, log, host.inventory, nodes.neighbours)
         self.follower = ScheduleFollower(library, host.inventory, nodes.neighbours)
         self.runner = ScheduleRunner(library, log, host.inventory, host.tasks)

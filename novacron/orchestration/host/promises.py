@@ -34,6 +34,11 @@ class Promise(Record):
     """What was checked, as in "on node-b, 40 s old". These vary, so a plan does not compare them."""
     why: str = ""
     remedy: str = ""
+    is_suspended: bool = False
+    """Whether it cannot hold until an operator acts. That ends even one that was failing."""
+    is_awaited: bool = False
+    """Whether it has yet to come about, as a first backup. Then there is nothing to lose."""
+    outlasts_vm: bool = False
 
     @property
     def holds(self) -> bool:
@@ -59,6 +64,16 @@ class Loss(Record):
     to_trash: bool = False
 
 
+class Ending(Record):
+    """Something that a change ends, and that no part sees, as for a VM of another site."""
+
+    vm: str
+    vm_id: str
+    kind: responses.PromiseKind | responses.PartKind
+    subject: str
+    title: str
+
+
 class RecordChange(Record):
     """A cluster record as it would be; None if it is deleted."""
 
@@ -81,6 +96,11 @@ class Change(Record):
     removal: Literal["destroys", "trashes", "keeps"] = "destroys"
     """What happens to the VMs, disks and snapshots that *vms* lacks. keeps: they move elsewhere."""
     losses: Sequence[Loss] = ()
+    endings: Sequence[Ending] = ()
+    components: Collection[str] = ()
+    """The only components whose promises can differ, for a change of many VMs. Empty for all."""
+    travels: Callable[[Promise], bool] | None = None
+    """Whether a promise goes along with a VM that leaves the cluster."""
     power: Mapping[VmId, Literal["stops", "restarts", "needs_restart"]] = {}
     notes: Sequence[str] = ()
     unknown: Sequence[str] = ()

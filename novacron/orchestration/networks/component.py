@@ -28,6 +28,7 @@ class GuestNetworks(Feature["NetworkServices"]):
 
     def __init__(self, orchestration: Orchestration, vms: Vms) -> None:
         super().__init__(orchestration, vms)
+        self._promise(lambda services: services.port_promises)
         self._provide(orchestration.hooks.nic_claims, lambda services: services.reservations)
         self._provide(orchestration.hooks.network_checks, lambda services: services.availability)
         self._provide(orchestration.hooks.taps, lambda services: services.host_networks)

@@ -20,6 +20,7 @@ from novacron.orchestration.networks.listeners import Listeners
 from novacron.orchestration.networks.local_nics import LocalNics
 from novacron.orchestration.networks.nics import Nics
 from novacron.orchestration.networks.port_settings import PortSettings
+from novacron.orchestration.networks.promises import port_promises
 from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.networks.saved_networks import SavedNetworks
 from novacron.orchestration.networks.service import NetworkAdministration
@@ -33,6 +34,7 @@ class NetworkServices(FeatureServices):
     def __init__(self, host: Host, context: NodeContext, vms: VmServices) -> None:
         inventory, own, peers = host.inventory, context.own, context.peers
         topology = self.topology = NetworkTopology(context.cluster)
+        self.port_promises = port_promises
         self.availability = NetworkAvailability(topology)
         local_nics = self.local_nics = LocalNics(inventory, host.hypervisor, host.power)
         listeners = Listeners(own, peers, local_nics)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -61,10 +61,12 @@ class PromiseChecker:
         """Return the present, or what *change* would make of it."""
         return ChangedScene(self._vms, self._cluster, change or Change(), forecast or {})
 
-    async def check(self, scene: Scene, vm: PlacedVm) -> Checked:
+    async def check(self, scene: Scene, vm: PlacedVm, components: Collection[str] = ()) -> Checked:
         """Return what was asked for *vm*, and whether each holds in *scene*."""
         parts, unknown = {}, {}
         for name, hook in self._parts.items():
+            if components and name not in components:
+                continue
             try:
                 if hook.is_down:
                     raise hook.unavailable_error()

@@ -9,7 +9,7 @@ from novacron.vm.devices.boot_order import boot_name
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.orchestration.host.promises import Change, Loss, Promise
+    from novacron.orchestration.host.promises import Change, Ending, Loss, Promise
     from novacron.vm.spec import Disk, Nic, Snapshot, Vm
 
 BY_GRAVITY: Final[tuple[responses.Outcome, ...]] = (
@@ -46,6 +46,14 @@ def _by_key(promises: Iterable[Promise]) -> dict[tuple[str, str], Promise]:
     return {(promise.kind, promise.key or promise.subject): promise for promise in promises}
 
 
+def _is_worse(one: Promise, other: Promise) -> bool:
+    return (other.holds and not one.holds) or (one.is_suspended and not other.is_suspended)
+
+
+def remains_without_vm(change: Change, promise: Promise) -> bool:
+    return promise.outlasts_vm or bool(change.travels and change.travels(promise))
+
+
 def of_promises(
     vm: Vm, before: Iterable[Promise], after: Iterable[Promise]
 ) -> Iterator[responses.PlanEffect]:
@@ -53,14 +61,16 @@ def of_promises(
     old, new = _by_key(before), _by_key(after)
     for key, was in old.items():
         now = new.get(key)
-        if now is None or (was.holds and not now.holds):
+        if was.is_awaited:
+            continue
+        if now is None or _is_worse(now, was):
             why = f": {now.why}" if now else ""
             yield _effect(vm, "ends", was.kind, was.subject, f"loses {was.title}{why}")
         elif was.terms != now.terms:
             predicate = f"keeps {now.title}, but {now.terms} instead of {was.terms}"
             yield _effect(vm, "changes", now.kind, now.subject, predicate)
     for key, now in new.items():
-        if key not in old or (now.holds and not old[key].holds):
+        if not now.is_awaited and (key not in old or _is_worse(old[key], now)):
             terms = f" ({now.terms})" if now.terms else ""
             predicate = f"gets {now.title}{terms}"
             if not now.holds:
@@ -94,6 +104,17 @@ def of_hardware(change: Change, before: Vm, after: Vm | None) -> Iterator[respon
         if nic.id not in kept:
             predicate = f"loses NIC {boot_name(nic)} with the MAC {nic.mac}"
             yield _effect(before, outcome, "nic", boot_name(nic), predicate)
+
+
+def of_ending(ending: Ending) -> responses.PlanEffect:
+    return {
+        "vm": ending.vm,
+        "vm_id": ending.vm_id,
+        "outcome": "ends",
+        "kind": ending.kind,
+        "subject": ending.subject,
+        "text": f"{ending.vm} loses {ending.title}",
+    }
 
 
 def of_loss(loss: Loss) -> responses.PlanEffect:

@@ -38,7 +38,7 @@ class Planner:
             seconds = DRY_RUN_QUORUM_SECONDS if is_dry_run else QUORUM_SECONDS
             stale = await self._checker.confirm_current(seconds)
         before, after = self._checker.scene(), self._checker.scene(change)
-        found = [*map(effects.of_loss, change.losses)]
+        found = [*map(effects.of_loss, change.losses), *map(effects.of_ending, change.endings)]
         unknown = dict.fromkeys(filter(None, (*change.unknown, stale)))
         for id in self._concerned(change, before):
             await trio.lowlevel.checkpoint()
@@ -72,8 +72,9 @@ class Planner:
         old, new = before.vm(id), after.vm(id)
         if (vm := old or new) is None:
             return []
-        was = await self._checker.check(before, old) if old else None
-        now = await self._checker.check(after, new) if new else None
+        change = after.change
+        was = await self._checker.check(before, old, change.components) if old else None
+        now = await self._checker.check(after, new, change.components) if new else None
         silent = {**(was.unknown if was else {}), **(now.unknown if now else {})}
         unknown |= dict.fromkeys(silent.values())
         # A component that answers only once must not seem to end or begin its promises.
@@ -83,7 +84,9 @@ class Planner:
             else []
             for side in (was, now)
         )
+        if new is None:
+            promises_after = [p for p in promises_before if effects.remains_without_vm(change, p)]
         found = [*effects.of_promises(vm.spec, promises_before, promises_after)]
         if old is not None:
-            found += effects.of_hardware(after.change, old.spec, new.spec if new else None)
+            found += effects.of_hardware(change, old.spec, new.spec if new else None)
         return found

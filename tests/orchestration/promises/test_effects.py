@@ -10,6 +10,8 @@ from novacron.orchestration.promises.effects import of_promises
 WEB = SimpleNamespace(id="1", name="web")
 HELD = Promise("replica", "its replica", terms="every 5 min", facts="40 s old")
 BROKEN = HELD._replace(why="no other node has room")
+PAUSED = HELD._replace(why="it is paused", is_suspended=True)
+AWAITED = HELD._replace(why="there is none yet", is_awaited=True)
 
 
 @pytest.mark.parametrize(
@@ -24,6 +26,13 @@ BROKEN = HELD._replace(why="no other node has room")
         (None, HELD, ["begins"]),
         (None, BROKEN, ["begins"]),
         (BROKEN, HELD, ["begins"]),
+        (BROKEN, PAUSED, ["ends"]),
+        (PAUSED, PAUSED, []),
+        (PAUSED, BROKEN, ["begins"]),
+        (None, AWAITED, []),
+        (AWAITED, None, []),
+        (HELD, AWAITED, ["ends"]),
+        (AWAITED, HELD, ["begins"]),
     ],
 )
 def test_the_outcome_of_a_promise(before, after, outcomes):

@@ -125,8 +125,13 @@ def missing_grant(pairing: Pairing, copy: Copy, primary: Primary | None) -> Miss
     why = f"the copy cannot be promoted without a grant of {' and '.join(lacking)}"
     return MissingGrant(
         f"{why}; {grant_hint(pairing, ' '.join(options))}"[:MAX_TEXT_CHARACTERS],
-        bool(pairing.grants.projects and projects.difference(pairing.grants.projects)),
+        any(excludes_project(pairing.grants, project) for project in projects),
     )
+
+
+def excludes_project(grants: Grants, project: str) -> bool:
+    """See :attr:`MissingGrant.is_fault`."""
+    return bool(grants.projects) and project not in grants.projects
 
 
 def check_not_own(pairing: Pairing, name: str, primary: Primary | None, *, is_own: bool) -> None:

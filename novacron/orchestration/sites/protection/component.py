@@ -31,6 +31,7 @@ class SiteProtection(Feature["ProtectionServices"]):
     ) -> None:
         # Replication loads first, so that a round can wait for that of a replica.
         super().__init__(orchestration, copies, storage, replication, nodes)
+        self._promise(lambda services: services.copy_promises.of)
         orchestration.hooks.site_copies_on.provide(self._copies_on)
         orchestration.hooks.site_uses_of.provide(self._uses_of)
         orchestration.hooks.protections_lost_by.provide(self._protections_lost_by)

@@ -126,6 +126,10 @@ class Sender:
         local = {key: one.progress for key, one in self._schedules.items()}
         return {**self._cluster.view(PROGRESS), **local}
 
+    def progress_of(self, key: str) -> Progress | None:
+        local = self._schedules.get(key)
+        return local.progress if local else self._cluster.view(PROGRESS).get(key)
+
     def retry(self, pairing: str) -> None:
         """End the pauses after failed rounds, because the site answers again."""
         for key, schedule in self._schedules.items():

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.frame.records.pairings import Pairing
 from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.host.context import NodeContext
@@ -25,6 +26,7 @@ from novacron.orchestration.sites.protection.records import (
 )
 from novacron.pacing import clock
 from novacron.parsing.text import format_size
+from novacron.record import Record
 from novacron.tasks import conditions
 from novacron.units import VmId
 
@@ -33,6 +35,19 @@ if TYPE_CHECKING:
 
 Covered = Mapping[str, Sequence[KnownVm]]
 """By the name of the protection that applies to them."""
+
+
+class CopyState(Record):
+    """How a copy that this site sends is doing."""
+
+    state: responses.SentCopyState
+    why: str
+    lacks_grant: bool
+    age_seconds: float | None
+
+
+def fails_check(state: str, *, lacks_grant: bool) -> bool:
+    return state in ("late", "failing") or lacks_grant
 
 
 class SiteReport:
@@ -95,14 +110,10 @@ class SiteReport:
             found["problems"].append(
                 "this node has had no quorum since it started, so its records may be old"
             )
-        states = [
-            *(one["state"] for one in found["sent"]),
-            *(one["state"] for one in found["held"]),
-        ]
+        copies: list[responses.SentCopy | responses.HeldCopy] = [*found["sent"], *found["held"]]
         found["ok"] = (
             self._cluster.is_complete
-            and {"late", "failing"}.isdisjoint(states)
-            and not any(one["lacks_grant"] for one in (*found["sent"], *found["held"]))
+            and not any(fails_check(one["state"], lacks_grant=one["lacks_grant"]) for one in copies)
             and all(one["keeps_up"] is not False for one in found["protections"])
         )
         return found
@@ -180,39 +191,50 @@ class SiteReport:
         progress: Progress | None,
         now: float,
     ) -> responses.SentCopy:
-        known = progress or Progress(
-            pairing=protection.pairing, vm_id=vm.id, name=vm.name, node="", since=now
-        )
-        age = None if known.copied_at is None else max(0.0, now - known.copied_at)
-        state, why = self._judge_sent(view, vm, known, age)
-        grant = "" if state == "standby" else known.confirmed.missing_grant
+        known = progress or not_begun(protection, vm.id, vm.name)
+        verdict = self.judge(protection, known, Node(vm.node, vm.node_name), now, view["keeps_up"])
         return {
             "name": vm.name,
             "id": vm.id,
             "node": vm.node_name,
             "site": view["site"],
             "protection": protection.name,
-            "state": state,
-            "why": "; ".join(filter(None, (why, grant))),
-            "lacks_grant": bool(grant) and known.confirmed.lacks_grant,
+            "state": verdict.state,
+            "why": verdict.why,
+            "lacks_grant": verdict.lacks_grant,
             "every_seconds": view["every_seconds"],
             "copied_at": known.copied_at,
-            "age_seconds": age,
+            "age_seconds": verdict.age_seconds,
             "holder": known.holder_name or None,
             "sent_bytes": known.sent_bytes,
             "round_seconds": known.round_seconds,
             "change_bytes_per_second": known.change_bytes_per_second,
             "began_at": known.began_at if known.copied_at and known.began_at else None,
-            "failed_at": known.failed_at if self._is_node_up(vm) else now,
+            "failed_at": known.failed_at if self._is_node_up(vm.node) else now,
         }
 
-    def _is_node_up(self, vm: KnownVm) -> bool:
-        return vm.node == self._own.id or vm.node in self._peers.round_trips()
+    def _is_node_up(self, node: str) -> bool:
+        return node == self._own.id or node in self._peers.round_trips()
+
+    def judge(
+        self, protection: Protection, known: Progress, node: Node, now: float, keeps_up: bool | None
+    ) -> CopyState:
+        """Judge the copy of a VM that is on *node*."""
+        age = None if known.copied_at is None else max(0.0, now - known.copied_at)
+        state, why = self._judge_sent(protection.policy.every_seconds, keeps_up, node, known, age)
+        grant = "" if state == "standby" else known.confirmed.missing_grant
+        lacks_grant = bool(grant) and known.confirmed.lacks_grant
+        return CopyState(state, "; ".join(filter(None, (why, grant))), lacks_grant, age)
 
     def _judge_sent(
-        self, view: responses.SiteProtection, vm: KnownVm, known: Progress, age: float | None
+        self,
+        every_seconds: int,
+        keeps_up: bool | None,
+        node: Node,
+        known: Progress,
+        age: float | None,
     ) -> tuple[responses.SentCopyState, str]:
-        primary = self._cluster.view(PRIMARIES).get(vm.id)
+        primary = self._cluster.view(PRIMARIES).get(known.vm_id)
         if primary is not None and not primary.is_here:
             return "standby", "the VM runs at another site"
         if primary is not None and primary.handover and primary.handover.offered:
@@ -221,24 +243,24 @@ class SiteReport:
                 "a switch has offered the VM to the other site, which has not answered",
             )
         fault = known.error or known.confirmed.fault
-        if not self._is_node_up(vm):
-            fault = f"its node {vm.node_name} is unreachable"
-        is_late = age is not None and rules.is_late(age, view["every_seconds"])
+        if not self._is_node_up(node.id):
+            fault = f"its node {node.name} is unreachable"
+        is_late = age is not None and rules.is_late(age, every_seconds)
         if fault:
             return "late" if is_late else "failing", fault
         if age is not None and not is_late:
             return "ok", ""
-        if known.node != vm.node:
-            why = f"its node {vm.node_name} has not begun; it may run an earlier release, or see `novacron components site_protection` there"
+        if known.node != node.id:
+            why = f"its node {node.name} has not begun; it may run an earlier release, or see `novacron components site_protection` there"
         elif not known.sending_for:
             why = "it waits for the rounds of VMs that are more overdue, or for a task of the VM"
         elif known.total_bytes:
             why = f"a round has read {format_size(known.read_bytes)} of {format_size(known.total_bytes)}"
         else:
             why = "a round is under way"
-        if is_late and known.round_seconds > view["every_seconds"]:
+        if is_late and known.round_seconds > every_seconds:
             why += f"; the last one took {known.round_seconds:.0f} s, longer than the interval"
-        if is_late and view["keeps_up"] is False:
+        if is_late and keeps_up is False:
             why += "; its VMs change faster than the link or the limit allows"
         return "late" if is_late else "first", why
 
@@ -309,6 +331,10 @@ class SiteReport:
         if not status.is_reachable:
             return "late", f"site {pairing.name} is unreachable: {status.problem}"
         return "late", "no round has arrived; `novacron site status` at that site says why"
+
+
+def not_begun(protection: Protection, vm_id: VmId, name: str) -> Progress:
+    return Progress(pairing=protection.pairing, vm_id=vm_id, name=name, node="", since=clock.wall())
 
 
 def _covered(protections: Sequence[Protection], here: Mapping[VmId, KnownVm]) -> Covered:

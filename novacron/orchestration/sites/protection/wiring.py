@@ -17,6 +17,7 @@ from novacron.orchestration.sites.protection.delivery import Delivery
 from novacron.orchestration.sites.protection.known_vms import KnownVms
 from novacron.orchestration.sites.protection.metrics import SiteMetrics
 from novacron.orchestration.sites.protection.named_vms import NamedVms
+from novacron.orchestration.sites.protection.promises import CopyPromises
 from novacron.orchestration.sites.protection.round_requests import RoundRequests
 from novacron.orchestration.sites.protection.selection import DEFAULT_POLICY
 from novacron.orchestration.sites.protection.sender import Sender
@@ -45,6 +46,7 @@ class ProtectionServices(FeatureServices):
         self.sender = Sender(host, context, Delivery(context, copies.sites, self.rounds))
         vms = KnownVms(host, context)
         self.report = SiteReport(context, copies, vms, self.sender.progress)
+        self.copy_promises = CopyPromises(context.cluster, copies.sites, self.report, self.sender)
         requests = RoundRequests(context, self.sender)
         self.administration = Administration(context, copies, vms, self.report, requests, host)
         self.confirmations = Confirmations(context.cluster, copies.sites, self.sender)

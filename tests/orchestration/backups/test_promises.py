@@ -1,0 +1,101 @@
+"""What schedules and backups promise a VM, by the records of two nodes with real restic."""
+
+import pytest
+
+from novacron.orchestration.backups.records import LAST_BACKUPS, STATUS
+from novacron.orchestration.backups.requests import OfBackup, RestoreBackup
+from novacron.orchestration.frame.requests import DeleteVm
+from novacron.orchestration.host.promises import Change
+from novacron.orchestration.promises.component import Promises
+from novacron.pacing import clock
+from tests.orchestration.backups.nodes import back_up
+from tests.orchestration.backups.test_runner import set_schedule
+from tests.orchestration.qemu_host import create, do, until
+from tests.vm_names import vm_named
+
+pytestmark = pytest.mark.slow
+
+
+async def faults(parts, vm):
+    """Why each of the VM's promises does not hold, by kind."""
+    promises = await parts.node[Promises].use()
+    await until(lambda: promises.vms.get(vm.id), "the VM's record")
+    checked = await promises.checker.check(promises.checker.scene(), promises.vms.get(vm.id))
+    return {one.kind: one.why for one in checked.parts["backups"]}
+
+
+async def effects(parts, change):
+    plan = await (await parts.node[Promises].use()).planner.plan(change, bool)
+    return {(one["outcome"], one["kind"], one["subject"]) for one in plan["effects"]}
+
+
+async def recorded(parts, vm, created_at):
+    def is_there():
+        record = parts.context.cluster.view(LAST_BACKUPS).get(f"vault/{vm.id}")
+        return record and record.created_at == created_at
+
+    await until(is_there, "the record of the last backup")
+
+
+async def test_another_node_knows_the_last_backup_until_it_is_deleted(a, b, monkeypatch):
+    await create(a, "db", start=False)
+    db = vm_named(a.inventory, "db")
+    assert await faults(b, db) == {}
+    await set_schedule(b, all=True)
+    assert await faults(b, db) == {"schedule": "", "backup": "it has no backup in vault"}
+
+    first, second = [(await back_up(a))["backup"] for _ in range(2)]
+    await recorded(b, db, second["created_at"])
+    assert await faults(b, db) == {"schedule": "", "backup": ""}
+    with monkeypatch.context() as patch:
+        later = clock.wall() + 2 * 86400
+        patch.setattr(clock, "wall", lambda: later)
+        assert "overdue" in (await faults(b, db))["schedule"]
+
+    for backup, left, why in (
+        (second, first["created_at"], ""),
+        (first, 0, "it has no backup in vault"),
+    ):
+        request = OfBackup(target="vault", backup=backup["id"], prune=False)
+        await do(b, b.backups.targets.delete_backup, request)
+        await recorded(a, db, left)
+        assert await faults(a, db) == {"schedule": "", "backup": why}
+
+    a.backups.schedules._library.update_status(db.id, lambda one: one.errors.update(vault="full"))
+    await until(lambda: b.context.cluster.view(STATUS)[db.id].errors, "the failure's record")
+    assert (await faults(b, db))["schedule"] == "its last backup to vault failed: full"
+    await b.backups.schedules.set_paused("nightly", True)
+    assert await faults(b, db) == {"schedule": "the schedule is paused"}
+
+
+async def test_a_vm_that_comes_back_has_the_backup_of_its_original_but_a_copy_has_none(a):
+    await create(a, "db", start=False)
+    await recorded(a, vm_named(a.inventory, "db"), (await back_up(a))["backup"]["created_at"])
+
+    async def restored(name):
+        await do(
+            a, a.backups.restores.restore, RestoreBackup(target="vault", source="db", name=name)
+        )
+        return vm_named(a.inventory, name)
+
+    copy = await restored("drill")
+    assert await faults(a, copy) == {}
+    await do(a, a.vms.delete, DeleteVm(vm="db"))
+    assert await faults(a, copy) == {}
+    assert await faults(a, await restored("db")) == {"backup": ""}
+
+
+async def test_what_a_changed_vm_loses(a):
+    await create(a, "db", start=False, tags=["prod"])
+    db, known = vm_named(a.inventory, "db"), (await a.node[Promises].use()).vms
+    await set_schedule(a, tags=["prod"])
+    await recorded(a, db, (await back_up(a))["backup"]["created_at"])
+
+    async def after(**changes):
+        return await effects(a, Change(vms={db.id: known.here(db.model_copy(update=changes))}))
+
+    assert await after(name="pg") == set()
+    assert await after(tags=()) == {("ends", "schedule", "nightly")}
+    assert await after(name="shop_db") == {("ends", "backup", "vault")}
+    deleted = await effects(a, Change(vms={db.id: None}, removal="keeps"))
+    assert deleted == {("ends", "schedule", "nightly")}
