@@ -8,7 +8,7 @@ from novacron.cli.projects import HOST_ACCESS
 from novacron.orchestration.availability.replication.requests import CloneReplica
 from novacron.orchestration.checks.doctor.projects import project_checks
 from novacron.orchestration.frame.records.projects import PROJECTS, HostAccess, Project
-from novacron.orchestration.frame.requests import EditVm
+from novacron.orchestration.frame.requests import DeleteVm, EditVm
 from novacron.orchestration.imports.requests import PlanImport
 from novacron.orchestration.networks.requests import AddNic, EditNic, OfNic
 from novacron.orchestration.nodes import own
@@ -28,6 +28,7 @@ from novacron.orchestration.storage.requests import (
     CloneVm,
     MoveDisk,
     RestoreSnapshot,
+    RestoreTrashEntry,
     TakeSnapshot,
 )
 from novacron.orchestration.vms.trash.entries import displaced_state
@@ -242,3 +243,13 @@ async def test_a_replica_is_cloned_only_into_a_project_that_may_use_its_kernel(a
     await next_round(a)
     call = b.replicas.clone(CloneReplica(replica="db", name="shop_db"), "test")
     assert "the image linux" in await refused(b, call, NOT_ALLOWED)
+
+
+async def test_a_vm_leaves_the_trash_without_ports_that_its_project_no_longer_allows(a):
+    await add_project(a, allows=("user-network", "ports"))
+    await create(a, "shop_web", start=False, publish=[{"host_port": 18080, "guest_port": 80}])
+    [entry] = (await do(a, a.vms.delete, DeleteVm(vm="shop_web", trash=True)))["trash"]
+    await edit_project(a, allows=("user-network",))
+    result = await do(a, a.trash.restore, RestoreTrashEntry(entry=entry["id"], name="web"))
+    assert "allows no published ports; no longer published: 127.0.0.1:18080" in result["warning"]
+    assert a.inventory.get(result["id"]).published_ports() == []

@@ -6,7 +6,7 @@ from novacron.cli.task_progress import describe_undo
 from novacron.orchestration.frame.requests import DeleteVm, EditVm
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Publish, Vm
 from tests.orchestration.networks.reserving import add_network, add_vm, nodes
-from tests.orchestration.qemu_host import create, do, until
+from tests.orchestration.qemu_host import create, do, ended, until
 from tests.orchestration.storage.test_trash import bring_back
 from tests.vm_names import vm_named
 
@@ -65,6 +65,24 @@ async def test_the_printed_undo_returns_the_vm_and_what_named_it(host):
         await parts.vms.edit(EditVm(vm="web", after=()))
         await bring_back(parts, entry, "db")
         assert references(parts)[:2] == ((), ("db",))
+
+
+async def test_an_import_in_place_of_a_deleted_vm_is_named_by_others_but_a_copy_is_not(host):
+    async with host.running() as parts:
+        db = await create(parts, "db", start=False)
+        await referrer(parts, db)
+        archive = [chunk async for chunk in parts.exports.send(db.id, "test")]
+        await do(parts, parts.vms.delete, DeleteVm(vm="db"))
+
+        async def import_as(name):
+            async def chunks():
+                yield b"".join(archive)
+
+            await ended(parts, await parts.imports.receive(name, 0, "test", chunks()))
+            return references(parts)
+
+        assert await import_as("drill") == ((), ("db",), db.id)
+        assert await import_as("") == (("db",), ("db",), vm_named(parts.inventory, "db").id)
 
 
 async def test_what_was_taken_meanwhile_is_named(host):
