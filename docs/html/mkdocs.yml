@@ -180,6 +180,7 @@ nav:
       - internals/contributing.md
       - internals/gate.md
       - internals/features.md
+      - internals/promises.md
       - internals/vms.md
       - internals/migration-speed.md
       - internals/migration-disks.md

@@ -8,7 +8,7 @@ Every boot imports this module, but none of the package's others.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from functools import partial
+from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Final
 
 from novacron.api.operations.operation import Operation, Response, Services
@@ -37,8 +37,7 @@ def with_plans(operations: Iterable[Operation], services: Services) -> Iterator[
         if operation.name in PLANNED:
             dry_runs.append(_dry_run_of(operation, services))
             handler = partial(_plan_and_change, services, operation)
-            handler.__doc__, vars(handler)["access"] = operation.handler.__doc__, operation.access
-            yield operation._replace(handler=handler)
+            yield operation._replace(handler=update_wrapper(handler, operation.handler))
         else:
             yield operation
     yield from dry_runs
@@ -49,6 +48,7 @@ def _dry_run_of(operation: Operation, services: Services) -> Operation:
     handler.__doc__ = (
         f"Show what `{operation.name}` would end, destroy or refuse, and change nothing (dry run)."
     )
+    handler.__annotations__ = {"return": "responses.Plan"}
     vars(handler)["access"] = access if access.shows == "all" else access._replace(shows="named")
     return Operation(
         NAME_PREFIX + operation.name,
