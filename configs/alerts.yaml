@@ -277,6 +277,16 @@ groups:
           description: No other node would start the VM if this one were lost. `novacron vm show` shows why.
           runbook: docs/runbook/alerts.md#a-vm-cannot-fail-over
 
+      # The other kinds have alerts of their own.
+      - alert: NovaCronVmPromiseBroken
+        expr: novacron_vm_promise_broken{kind=~"autostart|start_order|near|away_from|port"} == 1
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: "the {{ $labels.kind }} that was asked for {{ $labels.vm }} does not hold"
+          description: "`novacron vm check` shows why, and what to do."
+          runbook: docs/runbook/alerts.md#something-that-was-asked-for-a-vm-does-not-hold
+
       - alert: NovaCronVmUnfenced
         expr: novacron_vm_unfenced == 1
         for: 30m

@@ -96,7 +96,7 @@ def format_size(size: int) -> str:
 
 def format_span(seconds: float) -> str:
     """Format an interval or an age in its two largest units, such as 5 min or 1 d 2 h."""
-    left, parts = max(0, round(seconds)), []
+    left, parts = max(0, round(seconds)), list[str]()
     for unit, size in (("d", 86400), ("h", 3600), ("min", 60), ("s", 1)):
         count, left = divmod(left, size)
         if count or parts:

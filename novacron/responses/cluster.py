@@ -5,6 +5,7 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 from novacron.responses.condition import ConditionState, NodeCondition
 from novacron.responses.missing_nodes import MissingNodes
 from novacron.responses.node import MemberView
+from novacron.responses.plans import VmPromises
 from novacron.responses.tasks import Task
 from novacron.responses.vms import VmSummary
 
@@ -183,6 +184,25 @@ class LossForecast(TypedDict):
     """The predicted effect of losing each node that is up, one at a time."""
 
     nodes: list[NodeLoss]
+
+
+class VmCheck(VmPromises):
+    """What holds for one VM of the cluster."""
+
+    id: str
+    name: str
+    node: Annotated[str, "Name of the VM's node."]
+    ok: Annotated[bool, "Whether all its `promises` hold."]
+
+
+class VmChecks(TypedDict):
+    """What holds for the VMs of the cluster."""
+
+    ok: Annotated[bool, "Whether all that could be checked holds."]
+    vms: Annotated[list[VmCheck], "Sorted by name."]
+    unchecked: Annotated[list[str], "What could not be checked, such as a node that is down."]
+    forecast: NotRequired[list[NodeLoss]]
+    """As in `GET /cluster/forecast`. Absent with `ids`, for the members of projects, outside a cluster, and if it has failed."""
 
 
 class LostCopy(TypedDict):

@@ -29,9 +29,19 @@ class VmPromise(TypedDict):
     kind: PromiseKind
     subject: Annotated[str, "The schedule, site, port or other VM; empty if the kind has none."]
     holds: bool
-    text: Annotated[str, "The promise with its checked facts, for people."]
+    text: str
+    """For people: what was asked for and, after a colon, what was found, as in "replica every
+    5 min: on node-b, 40 s old"."""
     why: Annotated[str, "Why it does not hold; empty if it does."]
-    remedy: str
+    remedy: Annotated[str, "What to do about that; may be empty."]
+
+
+class VmPromises(TypedDict):
+    """What holds for a VM."""
+
+    promises: Annotated[list[VmPromise], "In the order of their kinds. Empty if nothing was asked."]
+    unchecked: list[str]
+    """Why promises may be missing from that list, as while a component is down."""
 
 
 class PlanEffect(TypedDict):

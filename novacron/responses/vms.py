@@ -3,7 +3,7 @@
 from typing import Annotated, Literal, NotRequired, TypedDict
 
 from novacron.responses.fields import Default, ManagedBy
-from novacron.responses.plans import Planned
+from novacron.responses.plans import Planned, VmPromise
 from novacron.responses.vm_settings import ListedSettings, OtherSettings
 from novacron.units import VmId
 
@@ -301,6 +301,9 @@ class Vm(Planned, OtherSettings, VmSummary):
     """Null unless the VM is running, and has a maximum or was started with one."""
     grown: NotRequired[GrowthResult]
     """Only in the response to an edit of the size of a running VM that was started with a maximum."""
+    promises: NotRequired[list[VmPromise]]
+    """Only in the response to a read: what was asked for the VM, and whether each holds. Fail-over is judged for this VM alone, by the other nodes' last reports; `GET /cluster/vm-checks` asks them."""
+    unchecked: NotRequired[Annotated[list[str], "Why `promises` may be incomplete."]]
     taken_why: NotRequired[str]
     """Only after a fail-over from a node that was up: the storage or link that its host had lost."""
 

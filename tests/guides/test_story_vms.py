@@ -20,6 +20,7 @@ STORY = Story(
         "growing.md",
         "guest-networks.md",
         "firewalls.md",
+        "checking-vms.md",
     ],
 )
 

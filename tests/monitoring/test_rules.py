@@ -64,6 +64,7 @@ SERIES = {
     'novacron_vm_crash_timestamp_seconds{vm="web"}': gauge(-1000, TROUBLE.start),
     'novacron_vm_takeover_timestamp_seconds{vm="web"}': gauge(-1000, TROUBLE.start),
     'novacron_vm_exposed{vm="web"}': gauge(0, 1),
+    'novacron_vm_promise_broken{vm="web",kind="start_order"}': gauge(0, 1),
     'novacron_vm_unfenced{vm="web"}': gauge(0, 1),
     'novacron_host_cut_off{kind="pool",lost="pool team"}': gauge(0, 1),
     'novacron_network_paths_down{network="second",nodes="node-b"}': gauge(0, 1),

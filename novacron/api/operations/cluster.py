@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.frame.requests import ListTasks
     from novacron.orchestration.nodes.headlines import AffectedVm
     from novacron.orchestration.nodes.neighbours import Neighbour
-    from novacron.orchestration.nodes.requests import ListAll, OfHost, OfVmName
+    from novacron.orchestration.nodes.requests import CheckVms, ListAll, OfHost, OfVmName
 
 
 class Cluster(Group):
@@ -141,6 +141,21 @@ class Cluster(Group):
         Considers the quorum and the other nodes' capacity, pools, images, bridges and placement
         rules.
         """
+        return {"nodes": await self._simulate_losses(())}
+
+    @operation("cluster.vm.check", "GET /cluster/vm-checks", action="vm.read")
+    @members("ids failing", shows="vm_checks")
+    async def check_vms(self, caller: Caller, request: CheckVms) -> responses.VmChecks:
+        """Check that what was asked for the VMs of all nodes holds, such as fail-over and backups.
+
+        Unlike `promises` in a VM's details, this asks every node, and counts that the fail-over VMs
+        of a node need room together. It may take several seconds.
+        """
+        from novacron.api.operations.vm_checks import VmChecker
+
+        return await VmChecker(self._services).of_cluster(caller, request, self._simulate_losses)
+
+    async def _simulate_losses(self, only: Collection[str]) -> list[responses.NodeLoss]:
         state = self._services.state
         voters = (await state.describe())["voters"] if state and state.available else []
         serving = {
@@ -148,7 +163,7 @@ class Cluster(Group):
             for one in voters
             if one["role"] == "voter" and not (state and state.uses_external_etcd)
         }
-        return {"nodes": await (await self._use(VmFailover)).forecast.simulate_losses(serving)}
+        return await (await self._use(VmFailover)).forecast.simulate_losses(serving, only)
 
     @operation("cluster.test", "POST /cluster/test", orchestrated=False)
     @closed("clone:vm")

@@ -85,11 +85,15 @@ class VmOperations(Group):
     @operation("vm.read", "GET /vms/{vm}")
     @members("vm:vm")
     async def view(self, caller: Caller, request: OfVm) -> responses.Vm:
-        """Get one VM with its state, disks, NICs and snapshots."""
+        """Get one VM with its state, disks, NICs and snapshots, and what holds for it."""
+        from novacron.api.operations.vm_checks import VmChecker
+
         vms = (await self._use(Vms)).vms
         failover = self._orchestration.feature(VmFailover).loaded
         stranded = await failover.stranded.view(request.vm) if failover else None
-        return stranded or await vms.view(request.vm)
+        shown = stranded or await vms.view(request.vm)
+        found = await VmChecker(self._services).of_vm(shown["id"])
+        return shown | {"promises": found["promises"], "unchecked": found["unchecked"]}
 
     @operation("vm.create", "POST /vms")
     @members(NEW_VM_FIELDS)

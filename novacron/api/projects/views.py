@@ -71,7 +71,26 @@ def _named(response: Json, scope: ProjectScope) -> Json:
     if not scope.is_member or "pid" not in response:
         return response
     sockets = dict.fromkeys(response.get("sockets", ()))
-    return _for_members(response, scope, pid=None, console_log="", sockets=sockets)
+    shown = _without_unchecked_causes(response, scope)
+    return _for_members(shown, scope, pid=None, console_log="", sockets=sockets)
+
+
+def _without_unchecked_causes(response: Json, scope: ProjectScope) -> Json:
+    """A component's failure may name anything on its host."""
+    if not (scope.is_member and response.get("unchecked")):
+        return response
+    return {**response, "unchecked": ["not all could be checked; an administrator can see why"]}
+
+
+def _vm_checks(response: Json, scope: ProjectScope) -> Json:
+    shown = _only(response, "vms", lambda vm: scope.allows(vm["name"]))
+    shown = _each(shown, "vms", lambda vm: _without_unchecked_causes(vm, scope))
+    if "forecast" in shown:
+        forecast = [
+            _only(one, "vms", lambda vm: scope.allows(vm["name"])) for one in shown["forecast"]
+        ]
+        shown = {**shown, "forecast": forecast}
+    return _without_unchecked_causes(shown, scope)
 
 
 def _vms(response: Json, scope: ProjectScope) -> Json:
@@ -310,6 +329,7 @@ VIEWS: Final[Mapping[str, Callable[[Json, ProjectScope], Json] | None]] = {
     "named": _named,
     "all": None,
     "vms": _vms,
+    "vm_checks": _vm_checks,
     "former_names": _former_names,
     "task": _task,
     "tasks": _tasks,

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from novacron.cli.calls import Call, Start
-from novacron.cli.client import client_for
+from novacron.cli.client import NodeClient, client_for
 from novacron.cli.client_errors import (
     NodeBusyError,
     NodeDeniedError,
@@ -23,6 +23,8 @@ from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
 from novacron.cli.times import format_time
+from novacron.cli.vm.check import fetch_checks
+from novacron.parsing.text import format_count
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -39,6 +41,7 @@ _VM_FIELDS: tuple[str, ...] = (
     "replica",
 )
 _VM_FIELDS += ("fence", "fence_seconds", "fence_risk")
+_IN_TABLE = ("failover", "replica")
 
 
 def _recovery_request(args: argparse.Namespace) -> dict[str, bool]:
@@ -62,6 +65,7 @@ def show_cluster_status(args: argparse.Namespace) -> int:
     waiting: list[responses.VmSummary] = []
     losses: list[responses.NodeLoss] = []
     pool_risks: list[str] = []
+    failing: list[responses.VmCheck] = []
     # Show the status even if listing VMs is denied or fails.
     with suppress(NodeBusyError, NodeDeniedError, ResourceMissingError, NodeRefusedError):
         listed: responses.ClusterVms = client.get("cluster/vms")
@@ -73,18 +77,42 @@ def show_cluster_status(args: argparse.Namespace) -> int:
             {"id": vm["id"], "name": vm["name"], "node": vm.get("node"), **vm["failover_wait"]}
             for vm in waiting
         ]
-        forecast: responses.LossForecast = client.get("cluster/forecast")
-        document["forecast"] = losses = forecast["nodes"]
+        checks = _fetch_failing(client)
+        document["failing"] = failing = checks["vms"]
+        document["forecast"] = losses = checks.get("forecast") or _fetch_forecast(client)
         if any(map(_is_on_older_node, vms)):
             pools: responses.PoolList = client.get("pools")
             pool_risks = [risk for one in pools["pools"] if (risk := one.get("fence_risk"))]
     blocks = (
         _format_cluster(args, cluster),
         _format_waits(waiting) if waiting else "",
-        _format_failover_vms(vms, losses, pool_risks) if vms else "",
+        _format_failover_vms(vms, losses, pool_risks, failing) if vms else "",
         "\n".join(_format_node_failure_forecast(node) for node in losses if node["vms"]),
+        _format_other_promises(failing),
     )
     return print_result(args, document, "\n\n".join(filter(None, blocks)))
+
+
+def _fetch_failing(client: NodeClient) -> responses.VmChecks:
+    with suppress(NodeBusyError, NodeRefusedError, ResourceMissingError):
+        return fetch_checks(client, "failing=true")
+    # Release 290191266 lacks the route. The table then has only the list and the forecast.
+    return {"ok": True, "vms": [], "unchecked": []}
+
+
+def _fetch_forecast(client: NodeClient) -> list[responses.NodeLoss]:
+    forecast: responses.LossForecast = client.get("cluster/forecast")
+    return forecast["nodes"]
+
+
+def _format_other_promises(failing: list[responses.VmCheck]) -> str:
+    """Count the VMs that lack something which the table of fail-over does not show."""
+    count = sum(
+        any(not one["holds"] and one["kind"] not in _IN_TABLE for one in vm["promises"])
+        for vm in failing
+    )
+    text = f"Something else that was asked for does not hold for {format_count(count, 'VM')}"
+    return f"{text}; see `novacron vm check --failing`." if count else ""
 
 
 def _format_cluster(args: argparse.Namespace, cluster: responses.ClusterView) -> str:
@@ -140,11 +168,16 @@ def _is_on_older_node(vm: responses.VmSummary) -> bool:
 
 
 def _format_failover_vms(
-    vms: list[responses.VmSummary], losses: list[responses.NodeLoss], pool_risks: list[str]
+    vms: list[responses.VmSummary],
+    losses: list[responses.NodeLoss],
+    pool_risks: list[str],
+    failing: list[responses.VmCheck],
 ) -> str:
     """Format what would happen to each fail-over or replicated VM if its node failed."""
     rows, notes, risks = [], [], dict[str, list[str]]()
+    # The forecast also has a stopped VM that stays with its node, which breaks no promise.
     reasons = {vm["id"]: vm["why"] for node in losses for vm in node["vms"]}
+    broken = {(vm["id"], one["kind"]): one["why"] for vm in failing for one in vm["promises"]}
     for vm in sorted(vms, key=lambda vm: vm["name"].lower()):
         replica, loss = vm.get("replica"), "none"
         if replica:
@@ -158,15 +191,19 @@ def _format_failover_vms(
             for risk in pool_risks:
                 risks.setdefault(f"if its disks are there, {risk}", []).append(vm["name"])
         down = vm["state"] == "unknown"
-        why = vm["why"] if down else vm.get("exposed") or reasons.get(vm["id"])
+        why = (
+            vm["why"]
+            if down
+            else broken.get((vm["id"], "failover")) or reasons.get(vm["id"], vm.get("exposed"))
+        )
         fate = "restarts" if vm.get("on_node_loss") == "restart" and not why else "waits"
         holder = replica and replica.get("node")
         rows.append([vm["name"], vm.get("node"), fate, holder, _format_fence(vm), loss])
         if why:
             waits = "waits" if down else "would wait for its node"
             notes.append(f"{cell(vm['name'])} {waits}: {cell(why)}")
-        if replica and replica.get("why"):
-            notes.append(f"the replica of {cell(vm['name'])} is behind: {cell(replica['why'])}")
+        if behind := replica and (broken.get((vm["id"], "replica")) or replica.get("why")):
+            notes.append(f"the replica of {cell(vm['name'])} is behind: {cell(behind)}")
     notes += [f"{cell(', '.join(names))}: {cell(risk)}" for risk, names in risks.items()]
     heads = ("vm", "node", "on failure", "replica", "fence", "data loss")
     return "\n".join([table(heads, rows), *notes])

@@ -18,6 +18,7 @@ from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import TaskRunner
 from novacron.cli.times import format_last_seen, format_time
 from novacron.cli.vm.arguments import VM, fetch_vm, parse_tags
+from novacron.cli.vm.check import promise_fields
 from novacron.cli.vm.growth import growth_fields
 from novacron.cli.vm.network_summary import format_port, network_fields
 from novacron.errors import ApiError
@@ -154,7 +155,8 @@ def show_vm_details(args: argparse.Namespace) -> int:
         raise ArgumentError("--yaml and --json exclude each other")
     client = client_for(args)
     vm = fetch_vm(client, args.name)
-    args.essence = {**vm, "uptime_seconds": None}
+    verdicts = [(one["kind"], one["subject"], one["holds"]) for one in vm.get("promises", ())]
+    args.essence = {**vm, "uptime_seconds": None, "promises": verdicts}
     return print_result(
         args, vm, lambda: _format_yaml(args, vm) if args.yaml else _format_vm(client, vm)
     )
@@ -170,7 +172,7 @@ def _format_yaml(args: argparse.Namespace, vm: responses.Vm) -> str:
 
 def _format_vm(client: NodeClient, vm: responses.Vm) -> str:
     fields = _with_image_names(client, vm) | network_fields(client, vm) | growth_fields(vm)
-    return pairs(display_fields(fields))
+    return pairs(display_fields(fields | promise_fields(vm)))
 
 
 def _with_image_names(client: NodeClient, vm: responses.Vm) -> dict[str, object]:
@@ -290,7 +292,7 @@ COMMANDS = [
     ),
     Command(
         "show - Show the details of a VM",
-        "Show a VM's settings and state.",
+        "Show a VM's settings and state, and whether what was asked for it holds.",
         {"novacron vm show web": "", "novacron vm show web --json | jq .state": "for scripts"},
         show_vm_details,
         VM,

@@ -41,7 +41,7 @@ TIMEOUT_SECONDS = hang_timeout(90.0)
 CONTINUATION_METHOD: Final = "peers.rest"
 """The method that fetches the remaining fragments of a long message."""
 COMPRESSED_METHODS: Final = frozenset(
-    {"host.read", "vm.obstacles", "operation.call", "operation.stream"}
+    {"host.read", "vm.obstacles", "vm.promises", "operation.call", "operation.stream"}
 )
 """Only methods unknown to the first release, which cannot read compressed messages."""
 MAX_SILENT_PINGS: Final = 2.5

@@ -14,6 +14,18 @@ class ListAll(Request):
     )
 
 
+class CheckVms(Request):
+    """Check what was asked for the VMs of all nodes."""
+
+    ids: str = Field(
+        "",
+        max_length=4096,
+        pattern=r"^([0-9a-f-]{36}(,[0-9a-f-]{36})*)?$",
+        description="Only the VMs with these ids, separated by commas, in whichever project. Unknown ones are left out.",
+    )
+    failing: bool = Field(False, description="Only the VMs for which something does not hold.")
+
+
 class OfVmName(Request):
     """The name of a VM on any node."""
 

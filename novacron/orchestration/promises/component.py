@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 class Promises(Feature["PromiseServices"]):
     name: ClassVar[str] = "promises"
     loads: ClassVar[Loads] = Loads.AFTER_READY
+    peer_calls: ClassVar[tuple[str, ...]] = ("vm.promises",)
 
     def __init__(self, orchestration: Orchestration, vms: Vms) -> None:
         super().__init__(orchestration, vms)

@@ -39,6 +39,8 @@ if TYPE_CHECKING:
         possible_loss_seconds: Never
         notes: Never
         plan: Never
+        promises: Never
+        unchecked: Never
         taken_why: Never
 
 

@@ -305,6 +305,7 @@ RULES: dict[str, Rule] = {
     "vm.leaving": Rule(None, node=True),
     "vm.withdraw": Rule(None, node=True, changes=True),
     "vm.room": Rule(None, node=True),
+    "vm.promises": Rule(None, node=True),
     "vm.return": Rule(None, node=True, changes=True),
     # Not audited, so that a full disk cannot keep guests from shutting down cleanly.
     "host.departure": Rule(None, node=True),

@@ -415,6 +415,7 @@ async def disks_and_trash(call: Rest) -> None:
     await call.task("trash.restore", entry=last["id"])
     await call("cluster.trash.list")
     await call("vm.name.history")
+    await call("cluster.vm.check")
     await call("cluster.api_addresses")
     await call.task("trash.purge", entry=first["id"])
     await call.task("vm.firmware.change", vm="web", firmware="uefi")

@@ -46,7 +46,7 @@ LISTS = (
     *("/vms", "/cluster/vms", "/cluster/vms?fresh=false", "/tasks", "/cluster/tasks", "/trash"),
     *("/cluster/trash", "/events?after=0", "/cluster/events", "/images", "/cluster/images"),
     *("/networks", "/pools", "/cluster/nodes", "/status", "/projects", "/cluster/alerts"),
-    *("/usage", "/cluster/usage"),
+    *("/usage", "/cluster/usage", "/cluster/vm-checks"),
 )
 """Replicas and backups are listed in the tests that have some."""
 

@@ -7,7 +7,7 @@ RISK = "pool team has no fence: node-b runs an older release"
 
 def status(pool_risks=(), **fields):
     vm = {"id": "1", "name": "db", "node": "a", "state": "running", "on_node_loss": "restart"}
-    _, row, *notes = _format_failover_vms([vm | fields], [], list(pool_risks)).splitlines()
+    _, row, *notes = _format_failover_vms([vm | fields], [], list(pool_risks), []).splitlines()
     return " ".join(row.split()[4:]), notes
 
 

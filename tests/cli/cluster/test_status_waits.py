@@ -22,9 +22,11 @@ def status(monkeypatch, capsys):
         responses = {
             "cluster": {"mode": "raft", "why": "three voters"},
             "cluster/vms": {"vms": [], "elsewhere": [vm]},
+            "cluster/vm-checks?failing=true": {"vms": []},
             "cluster/forecast": {"nodes": []},
         }
-        monkeypatch.setattr(state, "client_for", lambda _: SimpleNamespace(get=responses.get))
+        client = SimpleNamespace(get=lambda path, *_, **__: responses[path])
+        monkeypatch.setattr(state, "client_for", lambda _: client)
         state.show_cluster_status(argparse.Namespace(json=as_json))
         return capsys.readouterr().out
 

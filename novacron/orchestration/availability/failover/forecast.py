@@ -93,11 +93,18 @@ class FailoverForecast:
     def serve_obstacle_queries(self) -> None:
         OBSTACLES.serve(self._peers, self._list_takeover_obstacles)
 
-    async def simulate_losses(self, voters: Mapping[str, bool]) -> list[responses.NodeLoss]:
-        """Simulate the loss of each node that is up. *voters* maps voter ids to their health."""
-        survivors = await self.query_survivors(await self._neighbours.query_all(), ())
+    async def simulate_losses(
+        self, voters: Mapping[str, bool], only: Collection[str] = ()
+    ) -> list[responses.NodeLoss]:
+        """Simulate the loss of each node that is up, or *only* of those with these ids.
+
+        *voters* maps voter ids to their health.
+        """
+        survivors = await self.query_survivors(await self._neighbours.query_all(), only)
         found: list[responses.NodeLoss] = []
         for lost in sorted(survivors, key=lambda one: one.status.name.lower()):
+            if only and lost.status.id not in only:
+                continue
             serving = sum(serves for id, serves in voters.items() if id != lost.status.id)
             keeps_quorum = not voters or 2 * serving > len(voters)
             vms = [vm for vm in lost.vms if vm.get("on_node_loss") == "restart"]

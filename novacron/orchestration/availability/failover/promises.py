@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.cluster.state.tolerance import why_no_failover
-from novacron.orchestration.availability.failover.takeovers import STOPPED_REPLICA
 from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -79,7 +78,7 @@ class FailoverPromises:
             return [promise._replace(facts="once it runs; while stopped, it stays with its node")]
         replica = listed.get("replica") if listed else None
         outcome = scene.forecast.get(spec.id)
-        if outcome is None or outcome.why == STOPPED_REPLICA:
+        if outcome is None:
             outcome = self._destinations(scene, vm, replica["node"] if replica else None)
         if outcome.why:
             remedy = "make room on another node, or give it what the VM needs"

@@ -42,11 +42,6 @@ _taken = Gauge(
     "When this node took a VM over from a lost node.",
     ("vm",),
 )
-_exposed = Gauge(
-    "novacron_vm_exposed",
-    "1 while a VM that should fail over to another node could not.",
-    ("vm",),
-)
 _unfenced = Gauge(
     "novacron_vm_unfenced",
     "1 while a VM would fail over in a shared directory that has no fence against late writes.",
@@ -73,7 +68,6 @@ class FaultMetrics:
         self._tasks = host.tasks
         self._power = host.power
         self._hypervisor = host.hypervisor
-        self._releases = host.admission.releases
         self._fence = fence
         self._measured: dict[str, tuple[float, Space]] = {}
         self.controller = Controller(
@@ -104,7 +98,7 @@ class FaultMetrics:
         _kvm_lost.set(int(accelerator is not None and accelerator.lost))
 
     def _update_vm_gauges(self) -> None:
-        for gauge in (_down, _crashed, _taken, _exposed, _unfenced, _copied, _interval):
+        for gauge in (_down, _crashed, _taken, _unfenced, _copied, _interval):
             gauge.values.clear()
         for gauge in (_disk_failing, _disk_failed):
             gauge.values.clear()
@@ -125,8 +119,6 @@ class FaultMetrics:
             # Not one from before a migration: this node would raise the alert anew.
             if vm.taken and vm.taken.at != (vm.earlier_takeover and vm.earlier_takeover.at):
                 _taken.set(vm.taken.at, name)
-            if self._fence.exposed(vm) or self._releases.why_exposed(vm):
-                _exposed.set(1, name)
             if self._fence.risks_of(vm):
                 _unfenced.set(1, name)
             if replica := self._fence.replica(vm):
