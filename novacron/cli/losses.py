@@ -28,9 +28,12 @@ _ASKED_FOR: Final = {
     r"DELETE vms/[^/]+/snapshots/[^/]+": "snapshot",
     r"DELETE trash/[^/]+": "trash_entry",
     r"DELETE backup-targets/[^/]+/backups/[^/]+": "stored_backup",
-    r"DELETE site-copies/[^/]+": "stored_copy",
+    r"DELETE (site-copies|replicas)/[^/]+": "stored_copy",
+    r"DELETE cluster/nodes/[^/]+": "vm stored_copy",
+    r"POST pools/[^/]+/give-up": "vm disk snapshot",
+    r"POST (sites/[^/]+/switch|vms/[^/]+/site-migration)": "vm",
 }
-"""By request, the kinds of effects that only repeat it. An ended promise is never among them."""
+"""By request, the kinds of effects that only repeat it or its output. An ended promise is never among them."""
 _SAID_BY_NOTES: Final = {
     "schedule": r"gets no (more )?backups by (schedule|the schedules) (\S+, )*{subject}(?![\w.-])",
     "disk": r"^detached disks: (\S+, )*{subject}(,|$)",

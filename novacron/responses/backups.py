@@ -3,6 +3,7 @@
 from typing import Annotated, NotRequired, TypedDict
 
 from novacron.responses.fields import Default, ManagedBy, Timestamp
+from novacron.responses.plans import Planned
 from novacron.units import VmId
 
 
@@ -137,7 +138,7 @@ class BackupOverview(TypedDict):
     away: NotRequired[Annotated[list[ScheduledVmAtSite], "They do not count for `ok`."]]
 
 
-class BackupSchedule(TypedDict):
+class BackupSchedule(Planned):
     """When VMs are backed up, and which of those backups are kept."""
 
     name: Annotated[str, "The schedule's name."]

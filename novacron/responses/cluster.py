@@ -5,7 +5,7 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 from novacron.responses.condition import ConditionState, NodeCondition
 from novacron.responses.missing_nodes import MissingNodes
 from novacron.responses.node import MemberView
-from novacron.responses.plans import VmPromises
+from novacron.responses.plans import Planned, VmPromises
 from novacron.responses.tasks import Task
 from novacron.responses.vms import VmSummary
 
@@ -212,7 +212,7 @@ class LostCopy(TypedDict):
     site: Annotated[str, "That site."]
 
 
-class RemovedNode(TypedDict):
+class RemovedNode(Planned):
     """A node that was removed from the cluster."""
 
     node_id: str

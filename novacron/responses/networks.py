@@ -3,6 +3,7 @@
 from typing import Annotated, Literal, NotRequired, TypedDict
 
 from novacron.responses.fields import ManagedBy, Timestamp
+from novacron.responses.plans import Planned
 from novacron.responses.vms import PublishedPortView
 
 
@@ -26,7 +27,7 @@ class NetworkNode(TypedDict):
     """Why the node lacks the network or fails as its gateway, or what on its host is in the network's way; otherwise empty."""
 
 
-class GuestNetwork(TypedDict):
+class GuestNetwork(Planned):
     """A network that VMs on all nodes share."""
 
     name: str
@@ -65,7 +66,7 @@ class NetworkList(TypedDict):
     networks: list[GuestNetwork]
 
 
-class DeletedNetwork(TypedDict):
+class DeletedNetwork(Planned):
     """The result of deleting a guest network."""
 
     name: str

@@ -3,6 +3,7 @@
 from typing import Annotated, Literal, NotRequired, TypedDict
 
 from novacron.responses.fields import Timestamp
+from novacron.responses.plans import Planned
 from novacron.responses.trust import UserTokens
 
 
@@ -110,7 +111,7 @@ class ProjectMembers(TypedDict):
     groups: Annotated[list[ProjectMember], "The groups of the identity provider."]
 
 
-class ProjectRenamed(TypedDict):
+class ProjectRenamed(Planned):
     """A project that has a new name."""
 
     name: str

@@ -2,6 +2,8 @@
 
 from typing import Annotated, Literal, TypedDict
 
+from novacron.responses.plans import Planned
+
 
 class PoolFinding(TypedDict):
     """One difference between a pool and the node's records."""
@@ -30,7 +32,7 @@ class PoolLoss(TypedDict):
     vm: Annotated[str | None, "Name of the VM that it belongs to."]
 
 
-class PoolLosses(TypedDict):
+class PoolLosses(Planned):
     """What a node loses with a pool."""
 
     pool: str

@@ -2,6 +2,8 @@
 
 from typing import Annotated, NotRequired, TypedDict
 
+from novacron.responses.plans import Planned
+
 
 class ProjectQuota(TypedDict):
     """A project's limits; null is no limit."""
@@ -28,7 +30,7 @@ class ProjectReservation(TypedDict):
     node: Annotated[str, "Name of the node that ends the reservation."]
 
 
-class Project(TypedDict):
+class Project(Planned):
     """A project, with its use and its quota."""
 
     name: str

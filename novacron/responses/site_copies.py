@@ -3,6 +3,7 @@
 from typing import Annotated, Literal, NotRequired, TypedDict
 
 from novacron.responses.fields import ManagedBy, Timestamp
+from novacron.responses.plans import Planned
 
 SentCopyState = Literal["ok", "first", "failing", "late", "standby"]
 HeldCopyState = Literal["ok", "first", "failing", "late", "ended", "locked"]
@@ -48,7 +49,7 @@ class RequestedRound(TypedDict):
     why: Annotated[str, "Why the round is not sent."]
 
 
-class SiteProtected(TypedDict):
+class SiteProtected(Planned):
     """A protection that was saved or checked."""
 
     protection: SiteProtection
@@ -59,7 +60,7 @@ class SiteProtected(TypedDict):
     rounds: Annotated[list[RequestedRound], "The rounds that `now` has requested."]
 
 
-class SiteUnprotected(TypedDict):
+class SiteUnprotected(Planned):
     """What is no longer copied to a site. The copies there expire with their history."""
 
     site: Annotated[str, "The other site."]

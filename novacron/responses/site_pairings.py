@@ -3,6 +3,7 @@
 from typing import Annotated, Literal, TypedDict
 
 from novacron.responses.links import RateBand
+from novacron.responses.plans import Planned
 
 
 class SiteGrants(TypedDict):
@@ -31,7 +32,7 @@ class SiteMember(TypedDict):
     up: bool
 
 
-class Site(TypedDict):
+class Site(Planned):
     """A pairing, and how the responding node reaches the other site."""
 
     name: str

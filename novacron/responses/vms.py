@@ -387,7 +387,7 @@ class ClusterImageList(TypedDict):
     images: list[ClusterImage]
 
 
-class Deleted(TypedDict):
+class Deleted(Planned):
     """The result of a deletion."""
 
     deleted: Annotated[str, "Id of the deleted object."]

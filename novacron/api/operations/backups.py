@@ -18,13 +18,17 @@ if TYPE_CHECKING:
 _TARGET = "/backup-targets/{target}"
 
 
-def _is_administrator(caller: Caller) -> bool:
+def is_administrator(caller: Caller) -> bool:
     """An operator of the whole cluster has only the rights of a member, in every project."""
     return caller.principal.role is Role.ADMIN and caller.scope.usable is None
 
 
-def _means_members(caller: Caller, request: requests.OfBackupSchedule) -> bool:
-    return request.by_members or not _is_administrator(caller)
+def means_members(caller: Caller, request: requests.OfBackupSchedule) -> bool:
+    return request.by_members or not is_administrator(caller)
+
+
+def with_owner(caller: Caller, request: requests.SetBackupSchedule) -> requests.SetBackupSchedule:
+    return request if is_administrator(caller) else request.model_copy(update={"by_members": True})
 
 
 class BackupOperations(Group):
@@ -187,9 +191,7 @@ class BackupAdministration(Group):
         """Create or replace a backup schedule with its retention. A paused one stays paused. An
         operator's is one of the project's members: it covers only that project, and deletes backups
         only if the project allows `delete-backups`."""
-        if not _is_administrator(caller):
-            request = request.model_copy(update={"by_members": True})
-        saved = await (await self._use(Backups)).schedules.set(request)
+        saved = await (await self._use(Backups)).schedules.set(with_owner(caller, request))
         return await self._with_target_tried(caller, saved)
 
     async def _with_target_tried(
@@ -197,7 +199,7 @@ class BackupAdministration(Group):
     ) -> responses.BackupSchedule:
         """Add which nodes cannot use the schedule's target. Its VMs may migrate to any of them."""
         if not schedule["paused"]:
-            probes, is_shown = (await self._use(Backups)).probes, _is_administrator(caller)
+            probes, is_shown = (await self._use(Backups)).probes, is_administrator(caller)
             if warnings := await probes.warnings(schedule["target"], with_causes=is_shown):
                 schedule["warnings"] = warnings
         return schedule
@@ -212,7 +214,7 @@ class BackupAdministration(Group):
 
         found = await (await self._use(Backups)).schedules.named(request.schedule)
         # In the project default, administrators and members may each have one of a name.
-        found = sorted(found, key=lambda one: one["by_members"] == _is_administrator(caller))
+        found = sorted(found, key=lambda one: one["by_members"] == is_administrator(caller))
         meant = (one for one in found if one["by_members"] or not request.by_members)
         return only(meant, "backup_schedule", request.schedule, "novacron backup schedule")
 
@@ -224,7 +226,7 @@ class BackupAdministration(Group):
         """Pause a backup schedule: it starts no backup, deletes none, and raises no alert."""
         schedules, by_members = (
             (await self._use(Backups)).schedules,
-            _means_members(caller, request),
+            means_members(caller, request),
         )
         return await schedules.set_paused(request.schedule, True, by_members=by_members)
 
@@ -236,7 +238,7 @@ class BackupAdministration(Group):
         """Resume a paused backup schedule. One backup makes up for the runs that it has missed."""
         schedules, by_members = (
             (await self._use(Backups)).schedules,
-            _means_members(caller, request),
+            means_members(caller, request),
         )
         resumed = await schedules.set_paused(request.schedule, False, by_members=by_members)
         return await self._with_target_tried(caller, resumed)
@@ -248,7 +250,7 @@ class BackupAdministration(Group):
     ) -> responses.Deleted:
         """Delete a backup schedule. Its backups stay, and no longer expire."""
         schedules = (await self._use(Backups)).schedules
-        return await schedules.delete(request.schedule, by_members=_means_members(caller, request))
+        return await schedules.delete(request.schedule, by_members=means_members(caller, request))
 
     @operation("backup.delete", f"DELETE {_TARGET}/backups/{{backup}}")
     @members("target backup prune", shows="task")
@@ -256,7 +258,7 @@ class BackupAdministration(Group):
         """Delete a backup, and free the data that no other backup needs. An operator can only if the
         backup's project allows `delete-backups`, and never one of an administrator's schedule."""
         targets = (await self._use(Backups)).targets
-        if _is_administrator(caller):
+        if is_administrator(caller):
             return self._task_response(await targets.delete_backup(request, str(caller)))
         task = await targets.delete_for_members(request, str(caller), caller.scope)
         caller.facts.update(name=task.subject, backup=task.arguments["backup"])

@@ -28,7 +28,7 @@ def _record(target: Target, as_of: float, backups: Sequence[Backup]) -> LastBack
     record = LastBackup(location=target.location.url, as_of=as_of)
     if not backups:
         return record
-    last = {"created_at": backups[-1].created_at, "vm_name": backups[-1].vm_name}
+    last = {name: getattr(backups[-1], name) for name in ("created_at", "vm_name", "project_id")}
     return record.model_copy(update=last)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from novacron.orchestration.backups import coverage, deletion_rules, findings, last_backups
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import (
+    GIFTS,
     LAST_BACKUPS,
     MEMBER_SCHEDULES,
     SCHEDULES,
@@ -27,6 +28,7 @@ from novacron.pacing import clock
 from novacron.parsing.project_names import project_of
 from novacron.parsing.text import format_span
 from novacron.units import VmId
+from novacron.vm.backups.index import Backup
 from novacron.vm.spec import Vm
 
 
@@ -120,17 +122,26 @@ class BackupPromises:
         if last is None:
             why = f"it has no backup in {target.name}"
             return promise._replace(why=why, remedy=remedy, is_awaited=True)
-        present = scene.present(vm.id)
-        if project_of(last.vm_name or (present.spec if present else vm).name) != project_of(
-            vm.name
-        ):
-            why = "its last backup stays with the project in which it was made"
+        if self._owner(scene, vm, made_of, last) != project_of(vm.name):
+            why = "its last backup belongs to another project"
             return promise._replace(why=why, remedy=remedy, is_awaited=True)
         if damage := findings.standing_damage(self._log.of(target, made_of)):
             why = findings.describe(damage, target.name)
             return promise._replace(why=why, remedy=f"{remedy} --full")
         age = format_span(clock.wall() - last.created_at)
         return promise._replace(facts=f"{age} old")
+
+    def _owner(self, scene: Scene, vm: Vm, made_of: VmId, last: LastBackup) -> str | None:
+        if not last.vm_name:
+            present = scene.present(vm.id)
+            return project_of(present.spec.name if present else vm.name)
+        is_given = made_of in scene.view(GIFTS)
+        if not is_given and last.project_id == self._library.project_id_of(last.vm_name):
+            return project_of(last.vm_name)  # Which spares most VMs a search of all projects.
+        backup = Backup("", made_of, last.vm_name, last.created_at, {})
+        return self._library.owners().owner(
+            backup._replace(cluster=self._library.cluster_id(), project_id=last.project_id)
+        )
 
 
 def _retention(scene: Scene, schedule: Schedule) -> str:

@@ -222,7 +222,8 @@ class LastBackup(SharedRecord):
     created_at: float = 0.0
     """0 if none is left."""
     vm_name: str = ""
-    """The VM's name at that time, and so the backup's project; empty if that is unknown."""
+    """The VM's name at that time; empty if that is unknown."""
+    project_id: str = ""
 
 
 def _describe_omitted_target(key: str, target: Target) -> Note:

@@ -40,10 +40,14 @@ MAX_ATTEMPTS: Final = 10
 
 
 class ScheduleStore:
-    """Takes full names in lower case. Each method raises StateError without a quorum."""
+    """Takes full names in lower case. Each method raises StateError without a quorum.
 
-    def __init__(self, collections: Collections) -> None:
+    In a *dry_run* they check and return the same, and write nothing.
+    """
+
+    def __init__(self, collections: Collections, *, dry_run: bool) -> None:
         self._collections = collections
+        self._is_dry_run = dry_run
 
     async def save(self, new: Schedule) -> Schedule:
         """Create or replace a schedule. An administrator's takes the place of the members'."""
@@ -68,7 +72,8 @@ class ScheduleStore:
         changes: list[Put | Delete] = [SCHEDULES.put(new.name, saved)]
         # Nothing of theirs is kept: members could otherwise leave it paused.
         changes += [MEMBER_SCHEDULES.delete(new.name)] if SEPARATOR in new.name else []
-        return saved if await self._collections.commit(expected, changes) else None
+        is_saved = self._is_dry_run or await self._collections.commit(expected, changes)
+        return saved if is_saved else None
 
     async def _save_for_members(self, new: Schedule) -> Schedule | None:
         name, project = new.name, project_of(new.name)
@@ -90,7 +95,8 @@ class ScheduleStore:
             # This revision orders all that is added to a project, and its deletion.
             expected.append(RESERVATIONS.expect(project, growth))
             changes.append(RESERVATIONS.put(project, reservations or Reservations()))
-        return saved if await self._collections.commit(expected, changes) else None
+        is_saved = self._is_dry_run or await self._collections.commit(expected, changes)
+        return saved if is_saved else None
 
     async def _make_room(self, name: str, project: Project, what: str) -> list[Delete]:
         """Check the limit, and return the deletion of what a former project of the name has left."""
@@ -120,6 +126,8 @@ class ScheduleStore:
             conditions.check("backup schedule", old)
             return change(old)
 
+        if self._is_dry_run:
+            return changed(found) or found
         saved = await self._collections.update(collection_of(found), found.name, changed)
         if saved is None and not found.by_members and SEPARATOR in name:
             # An older node has put the administrator's in front of it.

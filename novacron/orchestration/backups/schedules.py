@@ -10,12 +10,14 @@ import trio
 
 from novacron.orchestration.backups import core, deletion_rules, findings
 from novacron.orchestration.backups.library import BackupLibrary
-from novacron.orchestration.backups.records import Schedule, may_cover
+from novacron.orchestration.backups.records import MEMBER_SCHEDULES, Schedule, may_cover
 from novacron.orchestration.backups.requests import SetBackupSchedule
+from novacron.orchestration.backups.schedule_index import collection_of
 from novacron.orchestration.backups.schedule_store import ScheduleStore
 from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.frame.records.projects import DELETE_BACKUPS
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.promises import Change, RecordChange
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.vm_history.core import Census, Fate, KnownVm
 from novacron.pacing import clock
@@ -64,6 +66,13 @@ class BackupSchedules:
 
     async def set(self, request: SetBackupSchedule) -> responses.BackupSchedule:
         """Create or replace a schedule. Raises VmError, or StateError without a quorum."""
+        return self._views([await self._set(request, dry_run=False)])[0]
+
+    async def plan_set(self, request: SetBackupSchedule) -> Change:
+        saved = await self._set(request, dry_run=True)
+        return self._change(saved, saved)
+
+    async def _set(self, request: SetBackupSchedule, *, dry_run: bool) -> Schedule:
         if request.all == bool(request.vms or request.tags):
             raise VmInvalidError(
                 f"cannot save backup schedule {request.name}",
@@ -86,28 +95,56 @@ class BackupSchedules:
             by_members=request.by_members,
             **request.model_dump(include=_RETENTION),
         )
-        return self._views([await (await self._store()).save(new)])[0]
+        return await (await self._store(dry_run)).save(new)
 
     async def set_paused(
         self, name: str, paused: bool, *, by_members: bool = False
     ) -> responses.BackupSchedule:
         """Pause or resume a schedule. Raises as :meth:`ScheduleStore.change`."""
+        return self._views([await self._set_paused(name, paused, by_members, dry_run=False)])[0]
 
+    async def plan_paused(self, name: str, paused: bool, *, by_members: bool) -> Change:
+        saved = await self._set_paused(name, paused, by_members, dry_run=True)
+        return self._change(saved, saved)
+
+    async def _set_paused(
+        self, name: str, paused: bool, by_members: bool, *, dry_run: bool
+    ) -> Schedule:
         def change(old: Schedule) -> Schedule:
             resumed_at = clock.wall() if old.paused and not paused else old.resumed_at
             return old.model_copy(update={"paused": paused, "resumed_at": resumed_at})
 
-        store, verb = await self._store(), "pause" if paused else "resume"
-        return self._views([await store.change(name.lower(), verb, change, members=by_members)])[0]
+        store, verb = await self._store(dry_run), "pause" if paused else "resume"
+        return await store.change(name.lower(), verb, change, members=by_members)
 
     async def delete(self, name: str, *, by_members: bool = False) -> responses.Deleted:
         """Delete a schedule. Its backups stay, and no longer expire."""
-        store = await self._store()
-        gone = await store.change(name.lower(), "delete", lambda _: None, members=by_members)
-        return {"deleted": gone.name}
+        return {"deleted": (await self._delete(name, by_members, dry_run=False)).name}
 
-    async def _store(self) -> ScheduleStore:
-        return ScheduleStore(await self._library.cluster.start())
+    async def plan_delete(self, name: str, *, by_members: bool) -> Change:
+        return self._change(await self._delete(name, by_members, dry_run=True), None)
+
+    async def _delete(self, name: str, by_members: bool, *, dry_run: bool) -> Schedule:
+        store = await self._store(dry_run)
+        return await store.change(name.lower(), "delete", lambda _: None, members=by_members)
+
+    def _change(self, schedule: Schedule, new: Schedule | None) -> Change:
+        name = schedule.name
+        either = [*filter(None, (self._library.schedules.get(name), schedule))]
+        # An administrator's schedule takes the members' of its name with it.
+        records = [RecordChange(MEMBER_SCHEDULES.name, name, None)]
+        return Change(
+            records=[*records, RecordChange(collection_of(schedule).name, name, new)],
+            concerns=[
+                id
+                for id, vm in self._library.census().vms.items()
+                if any(one.covers(id, vm.name, vm.tags) for one in either)
+            ],
+            components=["backups"],
+        )
+
+    async def _store(self, dry_run: bool) -> ScheduleStore:
+        return ScheduleStore(await self._library.cluster.start(), dry_run=dry_run)
 
     async def _find_vms(self, schedule: str, references: Sequence[str]) -> dict[str, str]:
         await self._neighbours.query_all()

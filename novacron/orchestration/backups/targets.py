@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
 
 import trio
@@ -12,7 +13,13 @@ from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.backups import core, deletion_rules, giving, last_backups, lineage
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.lineage import Projects
-from novacron.orchestration.backups.records import MEMBER_SCHEDULES, SCHEDULES, TARGETS, Target
+from novacron.orchestration.backups.records import (
+    LAST_BACKUPS,
+    MEMBER_SCHEDULES,
+    SCHEDULES,
+    TARGETS,
+    Target,
+)
 from novacron.orchestration.backups.requests import (
     AddBackupTarget,
     GiveBackups,
@@ -22,12 +29,14 @@ from novacron.orchestration.backups.requests import (
 from novacron.orchestration.backups.schedule_index import ScheduleIndex
 from novacron.orchestration.backups.target_secrets import seal_target
 from novacron.orchestration.frame.records.projects import PROJECTS
+from novacron.orchestration.host.promises import Change, Loss, RecordChange
 from novacron.pacing import stalls
 from novacron.parsing.project_names import project_of
 from novacron.security.access.scope import ProjectScope
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Resource, Traits
+from novacron.units import VmId
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.location import Location
 from novacron.vm.errors import (
@@ -143,6 +152,32 @@ class BackupTargets:
     async def remove(self, name: str) -> responses.Deleted:
         """Forget a target and its secrets; its backups stay."""
         name = (await self._library.find_target(name)).name
+        await self._check_unused(name)
+        await (await self._library.cluster.start()).update(TARGETS, name, lambda _: None)
+        return {"deleted": name}
+
+    async def plan_remove(self, name: str) -> Change:
+        name = (await self._library.find_target(name)).name
+        return Change(
+            records=[RecordChange(TARGETS.name, name, None)],
+            concerns=[
+                id
+                for id, vm in self._library.census().vms.items()
+                if any(self._is_recorded(name, one) for one in (id, *vm.ancestors))
+            ],
+            components=["backups"],
+            check=partial(self._check_unused, name),
+        )
+
+    def _is_recorded(self, target: str, vm_id: str) -> bool:
+        """Return whether a node has recorded a backup of the VM in *target*."""
+        records, status = (
+            self._library.cluster.view(LAST_BACKUPS),
+            self._library.status(VmId(vm_id)),
+        )
+        return target in status.latest or last_backups.key_of(target, vm_id) in records
+
+    async def _check_unused(self, name: str) -> None:
         collections = await self._library.cluster.start()
         schedules = ScheduleIndex(
             await collections.read_all(SCHEDULES),
@@ -157,8 +192,6 @@ class BackupTargets:
                     remedy=f"delete it first: novacron backup schedule {schedule.name} --delete{whose}",
                 )
         await self._library.holds.check_unheld(f"cannot remove backup target {name}", target=name)
-        await collections.update(TARGETS, name, lambda _: None)
-        return {"deleted": name}
 
     async def list_backups(
         self, request: ListBackups, usable: Projects = frozenset()
@@ -212,16 +245,47 @@ class BackupTargets:
     async def delete_for_members(self, request: OfBackup, caller: str, scope: ProjectScope) -> Task:
         """Delete a backup that *scope* lists. Raises DeniedError unless members may."""
         target = await self._library.find_target(request.target)
-        known = lineage.without_unowned((await self._index(target)).backups, scope.usable)
+        backup = await self._find_for_members(target, await self._index(target), request, scope)
+        project = project_of(backup.vm_name)
+        arguments = MembersDeletionTask(
+            target=target.name, backup=backup.id, skips_prune=not request.prune, project=project
+        )
+        return await self._tasks.enqueue(arguments, backup.vm_name, caller=caller)
+
+    async def _find_for_members(
+        self, target: Target, index: Index, request: OfBackup, scope: ProjectScope
+    ) -> Backup:
+        known = lineage.without_unowned(index.backups, scope.usable)
         backups = [one for one in known if scope.lists(one.vm_name)]
         backup = _only_with_id(backups, request.backup, target.name)
         what, project = f"cannot delete backup {backup.id[:8]}", project_of(backup.vm_name)
         deletion_rules.check_deletable(backup, self._library.cluster_id(), what)
         await deletion_rules.check_permitted(self._library.cluster, project, what)
-        arguments = MembersDeletionTask(
-            target=target.name, backup=backup.id, skips_prune=not request.prune, project=project
+        return backup
+
+    async def plan_delete(self, request: OfBackup, scope: ProjectScope | None) -> Change:
+        """With a *scope*, as :meth:`delete_for_members`. It lists the target."""
+        target = await self._library.find_target(request.target)
+        index, reader = await self._index(target), ""
+        if scope is None:
+            backup = _only_with_id(index.backups, request.backup, target.name)
+        else:
+            backup = await self._find_for_members(target, index, request, scope)
+            reader = backup.vm_name
+        key, what = (
+            last_backups.key_of(target.name, backup.vm_id),
+            f"cannot delete backup {request.backup}",
         )
-        return await self._tasks.enqueue(arguments, backup.vm_name, caller=caller)
+        title, vms = f"its backup {backup.id[:8]} in {target.name}", self._library.census().vms
+        return Change(
+            records=[
+                RecordChange(LAST_BACKUPS.name, key, last_backups.without(target, index, backup))
+            ],
+            concerns=[id for id, vm in vms.items() if backup.vm_id in (id, *vm.ancestors)],
+            losses=[Loss(backup.vm_name, backup.vm_id, "stored_backup", backup.id, title)],
+            components=["backups"],
+            check=partial(self._library.holds.check_unheld, what, backup=backup.id, reader=reader),
+        )
 
     async def _run_delete(self, task: TaskContext, arguments: DeleteBackupTask) -> None:
         await task.commit(result=await self._delete(task, arguments))

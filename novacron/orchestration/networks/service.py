@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 import trio
@@ -15,10 +16,12 @@ from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.projects import ProjectGuard
+from novacron.orchestration.host.promises import Change, RecordChange
 from novacron.orchestration.networks import definition, host_fit
 from novacron.orchestration.networks.addresses import blocked_vlans
 from novacron.orchestration.networks.ledger import address_key
 from novacron.orchestration.networks.listeners import published_everywhere
+from novacron.orchestration.networks.network_changes import endings_of_edit
 from novacron.orchestration.networks.network_store import change_network
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
 from novacron.orchestration.networks.reservations import NicReservations
@@ -104,6 +107,34 @@ class NetworkAdministration:
     async def edit(self, request: EditNetwork) -> responses.GuestNetwork:
         """Change a network's settings, and then its gateway node."""
         before = await self._reservations.find_network(request.network)
+        name, node = before.name, await self._check_hosts(before, request)
+        with_nics = request.outside_addresses is not None
+        await change_network(
+            self._topology, name, partial(_edited, name, request), with_nics=with_nics
+        )
+        if node is not None:
+            await self._gateways.hand_over(name, node.name)
+        await self._hosts.wait_applied(name)
+        return await self.view(name)
+
+    async def plan_edit(self, request: EditNetwork) -> Change:
+        before = await self._reservations.find_network(request.network)
+        name, after = before.name, definition.edited(before, request)
+        nics = self._nics_in(name)
+
+        async def check() -> None:
+            await self._check_hosts(before, request)
+            _edited(name, request, self._topology.networks, self._nics_in(name))
+
+        return Change(
+            endings=[*endings_of_edit(before, after, nics, self._vm_filters)], check=check
+        )
+
+    def _nics_in(self, name: str) -> Sequence[NicRecord]:
+        return [nic for nic in self._topology.nics.values() if nic.network == name]
+
+    async def _check_hosts(self, before: GuestNetwork, request: EditNetwork) -> Node | None:
+        """Raise what the hosts have against *request*, and return the gateway's new node, if any."""
         name, what = before.name, f"cannot change network {before.name}"
         after = definition.edited(before, request)
         definition.check_outside_addresses(after, _others(self._topology.networks, name), what)
@@ -116,59 +147,53 @@ class NetworkAdministration:
         if node is not None:
             await self._check_ports_free(name, node, what)
 
-        def apply(networks: Mapping[str, GuestNetwork], nics: Sequence[NicRecord]) -> GuestNetwork:
-            old = _existing(networks, name)
-            new = definition.edited(old, request)
-            definition.check_outside_addresses(new, _others(networks, name), what)
-            for address in set(old.outside_addresses) - set(new.outside_addresses):
-                if users := [
-                    nic.vm_name
-                    for nic in nics
-                    if any(port.host_address == address for port in nic.publish)
-                ]:
-                    raise VmConflictError(
-                        what,
-                        why=f"the outside address {address} has published ports of {_listed(users)}",
-                        remedy="change those first with `novacron vm edit --publish`",
-                    )
-            return new
-
-        with_nics = request.outside_addresses is not None
-        await change_network(self._topology, name, apply, with_nics=with_nics)
-        if node is not None:
-            await self._gateways.hand_over(name, node.name)
-        await self._hosts.wait_applied(name)
-        return await self.view(name)
+        return node
 
     async def delete(self, name: str) -> responses.DeletedNetwork:
         """Delete a network that no NIC and no firewall rule uses."""
         name = (await self._reservations.find_network(name)).name
-        what = f"cannot delete network {name}"
         await self._reservations.publisher.settle()
-
-        def remove(networks: Mapping[str, GuestNetwork], nics: Sequence[NicRecord]) -> None:
-            _existing(networks, name)
-            # A local VM may lack its reservation, as when another VM has its address.
-            users = [nic.vm_name for nic in nics] + [
-                vm.name
-                for vm in self._inventory.vms.values()
-                if any(nic.network == name for nic in vm.nics)
-            ]
-            if users:
-                raise VmConflictError(
-                    what,
-                    why=f"the network is in use by {_listed(users)}",
-                    remedy=f"delete those VMs, or remove their NICs: novacron vm nic remove {min(users)} {name}",
-                )
-            if users := [*self._vms_with_rules_for(name)]:
-                raise VmConflictError(
-                    what,
-                    why=f"the network is in use by firewall rules of {_listed(users)}",
-                    remedy=f"remove those rules; `novacron vm firewall {min(users)}` lists them",
-                )
-
-        await change_network(self._topology, name, remove, with_nics=True)
+        await change_network(
+            self._topology, name, partial(self._check_unused, name), with_nics=True
+        )
         return {"name": name}
+
+    async def plan_delete(self, name: str) -> Change:
+        name = (await self._reservations.find_network(name)).name
+
+        async def check() -> None:
+            await self._reservations.publisher.settle()
+            self._check_unused(name, self._topology.networks, self._nics_in(name))
+
+        return Change(
+            records=[RecordChange(NETWORKS.name, name, None)],
+            concerns=[nic.vm_id for nic in self._nics_in(name)],
+            check=check,
+        )
+
+    def _check_unused(
+        self, name: str, networks: Mapping[str, GuestNetwork], nics: Sequence[NicRecord]
+    ) -> None:
+        what = f"cannot delete network {name}"
+        _existing(networks, name)
+        # A local VM may lack its reservation, as when another VM has its address.
+        users = [nic.vm_name for nic in nics] + [
+            vm.name
+            for vm in self._inventory.vms.values()
+            if any(nic.network == name for nic in vm.nics)
+        ]
+        if users:
+            raise VmConflictError(
+                what,
+                why=f"the network is in use by {_listed(users)}",
+                remedy=f"delete those VMs, or remove their NICs: novacron vm nic remove {min(users)} {name}",
+            )
+        if users := [*self._vms_with_rules_for(name)]:
+            raise VmConflictError(
+                what,
+                why=f"the network is in use by firewall rules of {_listed(users)}",
+                remedy=f"remove those rules; `novacron vm firewall {min(users)}` lists them",
+            )
 
     async def view(self, name: str) -> responses.GuestNetwork:
         network = await self._reservations.find_network(name)
@@ -325,6 +350,25 @@ class NetworkAdministration:
             if record.node != self._own.id and id not in local:
                 found += [record.name for rule in rules if rule.get("peer_network") == name]
         return found
+
+
+def _edited(
+    name: str, request: EditNetwork, networks: Mapping[str, GuestNetwork], nics: Sequence[NicRecord]
+) -> GuestNetwork:
+    what = f"cannot change network {name}"
+    old = _existing(networks, name)
+    new = definition.edited(old, request)
+    definition.check_outside_addresses(new, _others(networks, name), what)
+    for address in set(old.outside_addresses) - set(new.outside_addresses):
+        if users := [
+            nic.vm_name for nic in nics if any(port.host_address == address for port in nic.publish)
+        ]:
+            raise VmConflictError(
+                what,
+                why=f"the outside address {address} has published ports of {_listed(users)}",
+                remedy="change those first with `novacron vm edit --publish`",
+            )
+    return new
 
 
 def _existing(networks: Mapping[str, GuestNetwork], name: str) -> GuestNetwork:

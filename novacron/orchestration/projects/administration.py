@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -26,9 +27,12 @@ from novacron.orchestration.frame.records.projects import (
     without_shares,
 )
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.promises import Change, Ending, RecordChange
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.nodes.vm_history.census import away_vms
+from novacron.orchestration.nodes.vm_history.core import AwayVm
 from novacron.orchestration.projects.contents import ProjectContents
 from novacron.orchestration.projects.core import NOTHING, Use, not_found_error
 from novacron.orchestration.projects.ledger import BRIEF_SECONDS
@@ -66,6 +70,7 @@ DELETE_ATTEMPTS: Final = 3
 DELETE_RETRY_SECONDS: Final = 0.3
 
 _Successor = tuple[Sequence[Expect], Sequence[Put]]
+_Succession = Callable[["Collections", Project], Awaitable[_Successor]]
 
 
 class ProjectAdministration:
@@ -96,14 +101,17 @@ class ProjectAdministration:
         }
 
     async def view(self, name: str) -> responses.Project:
+        conditions.show("project", project := await self._find(name))
+        return self._describe(name, project, self._usage.by_project().get(name, NOTHING))
+
+    async def _find(self, name: str) -> Project:
         if (collections := await self._cluster.load(BRIEF_SECONDS)) is not None:
             # It may have been changed through another node a moment ago.
             with contextlib.suppress(StateError):
                 await collections.read(PROJECTS, name, within=BRIEF_SECONDS)
         if (project := or_default(name, self._cluster.view(PROJECTS).get(name))) is None:
             raise not_found_error(name)
-        conditions.show("project", project)
-        return self._describe(name, project, self._usage.by_project().get(name, NOTHING))
+        return project
 
     async def create(self, request: CreateProject) -> responses.Project:
         name = request.name
@@ -142,10 +150,7 @@ class ProjectAdministration:
     async def edit(self, request: EditProject) -> responses.Project:
         name, what = request.project, f"cannot change project {request.project}"
         collections = await self._as_voter(what)
-        record, _ = await collections.read(PROJECTS, name)
-        if record is None and name == DEFAULT_PROJECT:
-            await self._require_release(what)
-        settings = await self._resolve(request, record, what)
+        settings = await self._check_edit(request, (await collections.read(PROJECTS, name))[0])
 
         def change(old: Project | None) -> Project | None:
             if (project := or_default(name, old)) is None:
@@ -158,9 +163,51 @@ class ProjectAdministration:
         await collections.update(PROJECTS, name, change)
         return await self.view(name)
 
+    async def _check_edit(self, request: EditProject, record: Project | None) -> ProjectSettings:
+        what = f"cannot change project {request.project}"
+        if record is None and request.project == DEFAULT_PROJECT:
+            await self._require_release(what)
+        return await self._resolve(request, record, what)
+
+    async def plan_edit(self, request: EditProject) -> Change:
+        """A project's VMs keep what they have. Only the retention of its members' schedules follows."""
+        name, old = request.project, await self._find(request.project)
+        new, names = (
+            _edited(old, request),
+            {id: vm.name for id, vm in self._cluster.view(VMS).items()},
+        )
+        names |= {id: vm.name for id, vm in self._inventory.vms.items()}
+        return Change(
+            records=[RecordChange(PROJECTS.name, name, new)],
+            concerns=[
+                id
+                for id, vm in names.items()
+                if new.allows != old.allows and project_of(vm) == name
+            ],
+            components=["backups"],
+            check=partial(self._check_edit, request, self._cluster.view(PROJECTS).get(name)),
+        )
+
+    async def plan_removal(self, name: str, new_name: str = "") -> Change:
+        """Plan a deletion, or with *new_name* a renaming. Both are refused while it has VMs here."""
+        await self._find(name)
+        return Change(
+            endings=[
+                Ending(vm.name, vm.id, "site_copy", vm.site, f"its way back from site {vm.site}")
+                for vm in self._away_vms(name)
+            ],
+            check=partial(self._check_rename, name, new_name)
+            if new_name
+            else partial(self._delete, name, dry_run=True),
+        )
+
     async def delete(self, name: str) -> responses.Deleted:
+        await self._delete(name, dry_run=False)
+        return {"deleted": name, "notes": [*await self._after_removal(name)]}
+
+    async def _delete(self, name: str, *, dry_run: bool) -> None:
         what = f"cannot delete project {name}"
-        if found := await self._remove_if_empty(name, what):
+        if found := await self._remove_if_empty(name, what, dry_run=dry_run):
             remedy = "delete those first; `novacron trash purge` empties the trash"
             if "replicas of" in found and "VMs" not in found:
                 remedy += ", `replica delete` removes a replica"
@@ -169,7 +216,6 @@ class ProjectAdministration:
                     ", `site unprotect` removes a protection, and `site edit --projects` a grant"
                 )
             raise _not_empty_error(what, found, remedy)
-        return {"deleted": name, "notes": [*await self._after_removal(name)]}
 
     async def rename(
         self, name: str, new_name: str, copy_roles: Callable[[Project, Project], Awaitable[None]]
@@ -178,15 +224,10 @@ class ProjectAdministration:
 
         *copy_roles* gives the members of the first record their roles in the second.
         """
-        what = f"cannot rename project {name} to {new_name}"
         renamed: list[Project] = []
 
         async def successor(collections: Collections, old: Project) -> _Successor:
-            taken, _ = await collections.read(PROJECTS, new_name)
-            if or_default(new_name, taken) is not None:
-                raise VmConflictError(
-                    what, why=f"project {new_name} already exists", remedy="choose another name"
-                )
+            await _check_name_free(collections, name, new_name)
             await _clear_remains(collections, new_name)
             new = old.model_copy(
                 update={"created_at": clock.wall(), "first_id": project_id(name, old)}
@@ -195,21 +236,7 @@ class ProjectAdministration:
             renamed[:] = old, new
             return [PROJECTS.expect(new_name, None)], [PROJECTS.put(new_name, new)]
 
-        if is_test_project(name) or is_test_project(new_name):
-            raise VmInvalidError(
-                what,
-                why="such names are those of `novacron cluster test`",
-                remedy="choose another name, or create a new project",
-            )
-        if found := await self._remove_if_empty(name, what, successor):
-            vm = short_name(min(found.get("VMs", ["VM"])))
-            remedy = (
-                f"create project {new_name} with the same settings and roles, move each VM with "
-                f"`novacron vm rename {name}_{vm} {new_name}_{vm}`, and delete project {name}"
-                if "VMs" in found
-                else "delete those first, or create a project of the new name beside it"
-            )
-            raise _not_empty_error(what, found, remedy)
+        await self._replace(name, new_name, successor)
         notes = [
             f"the tokens of project {name} have ended; create new ones for {new_name}",
             f"backups of its former VMs are now listed as {new_name}_…; those that an earlier "
@@ -222,16 +249,41 @@ class ProjectAdministration:
             notes.append("a role that was granted during the renaming may be missing")
         return {"name": new_name, "former_name": name, "notes": notes}
 
+    async def _check_rename(self, name: str, new_name: str) -> None:
+        await self._replace(name, new_name, None)
+        await _check_name_free(await self._cluster.start(), name, new_name)
+
+    async def _replace(self, name: str, new_name: str, successor: _Succession | None) -> None:
+        """Without a *successor* it is a dry run."""
+        what = f"cannot rename project {name} to {new_name}"
+        if is_test_project(name) or is_test_project(new_name):
+            raise VmInvalidError(
+                what,
+                why="such names are those of `novacron cluster test`",
+                remedy="choose another name, or create a new project",
+            )
+        if found := await self._remove_if_empty(name, what, successor, dry_run=successor is None):
+            vm = short_name(min(found.get("VMs", ["VM"])))
+            remedy = (
+                f"create project {new_name} with the same settings and roles, move each VM with "
+                f"`novacron vm rename {name}_{vm} {new_name}_{vm}`, and delete project {name}"
+                if "VMs" in found
+                else "delete those first, or create a project of the new name beside it"
+            )
+            raise _not_empty_error(what, found, remedy)
+
     async def _remove_if_empty(
         self,
         name: str,
         what: str,
-        successor: Callable[[Collections, Project], Awaitable[_Successor]] | None = None,
+        successor: _Succession | None = None,
+        *,
+        dry_run: bool,
     ) -> dict[str, set[str]]:
         """Remove a project, in one commit with what *successor* returns; or return what it holds."""
         if name == DEFAULT_PROJECT:
             raise VmInvalidError(what, why="it holds everything that names no other project")
-        collections = await self._as_voter(what)
+        collections = await (self._cluster.start() if dry_run else self._as_voter(what))
         found: dict[str, set[str]] = {}
         for attempt in range(DELETE_ATTEMPTS):
             # The catalog may still list a VM that was deleted a moment ago.
@@ -247,6 +299,8 @@ class ProjectAdministration:
                 break
             if found:
                 continue
+            if dry_run:
+                return {}
             expected, changes = await successor(collections, record) if successor else ((), ())
             deletion = DELETIONS.put(name, Deletion(at=max(clock.wall(), record.created_at)))
             if await collections.commit(
@@ -273,9 +327,12 @@ class ProjectAdministration:
         return sorted(
             f"VM {vm.name} went to site {vm.site} and is no longer listed here; "
             "it can return only if you grant that site its project and networks"
-            for vm in away_vms(self._cluster).values()
-            if vm.former and project_of(vm.name) == project
+            for vm in self._away_vms(project)
         )
+
+    def _away_vms(self, project: str) -> Sequence[AwayVm]:
+        vms = away_vms(self._cluster).values()
+        return [vm for vm in vms if vm.former and project_of(vm.name) == project]
 
     async def older_nodes(self) -> Sequence[str]:
         """Return the names of the nodes whose release, as they last reported it, has no projects."""
@@ -371,6 +428,16 @@ class ProjectAdministration:
             "images": [*project.images],
             "allows": [*project.allows],
         }
+
+
+async def _check_name_free(collections: Collections, name: str, new_name: str) -> None:
+    taken, _ = await collections.read(PROJECTS, new_name)
+    if or_default(new_name, taken) is not None:
+        raise VmConflictError(
+            f"cannot rename project {name} to {new_name}",
+            why=f"project {new_name} already exists",
+            remedy="choose another name",
+        )
 
 
 async def _clear_remains(collections: Collections, owner: str) -> None:

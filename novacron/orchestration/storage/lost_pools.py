@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -20,16 +21,21 @@ from novacron.orchestration.frame.peer_calls import ask_each
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest
+from novacron.orchestration.host.promises import Change, Ending
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.storage.pool_losses import (
     Loss,
     find_losses,
+    losses_of_vm,
     lost_copies,
     without_base_images,
 )
 from novacron.orchestration.storage.requests import GiveUpPool
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_entry
 from novacron.pacing import clock
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.spec import Vm
 from novacron.vm.storage.given_up import find_former_directory
 from novacron.vm.storage.pool import GIVEN_UP_RECORD, LOCAL
 from novacron.vm.storage.pools import pools_of
@@ -40,6 +46,15 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.vm")
 
 PEER_TIMEOUT_SECONDS: Final = 5.0
+_PARTS: Final[dict[str, responses.PartKind]] = {"disk": "disk", "snapshot": "snapshot"}
+
+
+def _endings(vm: Vm, losses: Iterable[Loss], pool: str) -> Iterator[Ending]:
+    for _, kind, name, _ in (one for one in losses if one.pool == pool):
+        if kind == "vm":
+            yield Ending(vm.name, vm.id, "vm", "", f"pool {pool}, without which it cannot start")
+        elif kind in _PARTS:
+            yield Ending(vm.name, vm.id, _PARTS[kind], name, f"{kind} {name} in pool {pool}")
 
 
 class LostPools:
@@ -61,12 +76,7 @@ class LostPools:
 
     async def give_up(self, request: GiveUpPool) -> responses.PoolLosses:
         """Give up a pool on this node, and list what is lost. Can be repeated. Raises VmError."""
-        name, others = request.pool, []
-        self._check_known(name)
-        if name not in self._pools.given_up:
-            await self._check_gone(name)
-            others = await self._other_nodes_without(name)
-            self._check_no_vm_runs(name)
+        name, others = request.pool, await self._check_give_up(request.pool)
         losses = [loss for loss in self.losses() if loss.pool == name]
         if not request.dry_run:
             with trio.CancelScope(shield=True):
@@ -82,6 +92,36 @@ class LostPools:
             "losses": [{"kind": one.kind, "name": one.name, "vm": one.vm} for one in losses],
             "other_nodes": others,
         }
+
+    async def _check_give_up(self, name: str) -> list[str]:
+        """Return the other nodes that wait for the pool."""
+        self._check_known(name)
+        if name in self._pools.given_up:
+            return []
+        await self._check_gone(name)
+        others = await self._other_nodes_without(name)
+        self._check_no_vm_runs(name)
+        return others
+
+    def plan_give_up(self, name: str) -> Change:
+        change = self._change_without(name, self._inventory.vms.values())
+        return change._replace(check=partial(self._check_give_up, name))
+
+    def plan_removal(self, name: str) -> Change:
+        """Return what the VMs of all nodes lose if the pool is removed although it is in use."""
+        local, records = self._inventory.vms, self._context.cluster.view(VMS)
+        others = (one for id, one in records.items() if name in one.pool_ids and id not in local)
+        return self._change_without(name, [*local.values(), *(one.vm() for one in others)])
+
+    def _change_without(self, name: str, vms: Iterable[Vm]) -> Change:
+        """Nothing is deleted, so a VM has its data again if the pool returns."""
+        endings = [
+            ending
+            for vm in vms
+            for ending in _endings(vm, losses_of_vm(vm, self._inventory.images), name)
+        ]
+        concerns = dict.fromkeys(VmId(one.vm_id) for one in endings)
+        return Change(removed_pools=[name], concerns=concerns, endings=endings)
 
     def _check_known(self, name: str) -> None:
         if name == LOCAL:

@@ -25,7 +25,7 @@ def find_losses(
     vms: Iterable[Vm], images: Mapping[str, Image], trash: Iterable[TrashEntry]
 ) -> list[Loss]:
     """Return everything that needs a pool, once for each pool that it needs."""
-    found = [loss for vm in vms for loss in _losses_of_vm(vm, images)]
+    found = [loss for vm in vms for loss in losses_of_vm(vm, images)]
     found += [Loss(image.pool, "image", image.name) for image in images.values()]
     for entry in trash:
         pools = {disk.pool for disk in entry.disks}
@@ -40,7 +40,7 @@ def lost_copies(held: Iterable[HeldSiteCopy]) -> list[Loss]:
     return [Loss(one.pool, "copy", one.name) for one in held]
 
 
-def _losses_of_vm(vm: Vm, images: Mapping[str, Image]) -> Iterator[Loss]:
+def losses_of_vm(vm: Vm, images: Mapping[str, Image]) -> Iterator[Loss]:
     # Its own pool has its seed, its TPM state and the memory of its snapshots.
     vital = {vm.pool} | {images[id].pool for id in (vm.kernel, vm.initrd) if id and id in images}
     for disk in vm.disks:

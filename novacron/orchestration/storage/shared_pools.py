@@ -259,21 +259,24 @@ class SharedPools:
             return theirs.available and theirs.id == id
         return False
 
+    async def check_empty(self, name: str) -> None:
+        try:
+            await self._pools.require_present([name])
+        except PoolUnavailableError as exc:
+            exc.remedy = "run this on a node that mounts the pool, or add --force"
+            raise
+        pool = self._pools.get(name)
+        if contents := await self._pools.in_thread(pool, shared_directory.contents):
+            raise VmConflictError(
+                f"pool {name} is in use by {contents}",
+                remedy="delete them, or move disks with `novacron vm disk move`"
+                + ("; `novacron site discard` deletes a copy" if "site" in contents else ""),
+            )
+
     async def remove(self, name: str, *, force: bool) -> responses.Deleted:
         """Remove the pool from all nodes, and leave its files. Raises VmError, StateError."""
         if not force:
-            try:
-                await self._pools.require_present([name])
-            except PoolUnavailableError as exc:
-                exc.remedy = "run this on a node that mounts the pool, or add --force"
-                raise
-            pool = self._pools.get(name)
-            if contents := await self._pools.in_thread(pool, shared_directory.contents):
-                raise VmConflictError(
-                    f"pool {name} is in use by {contents}",
-                    remedy="delete them, or move disks with `novacron vm disk move`"
-                    + ("; `novacron site discard` deletes a copy" if "site" in contents else ""),
-                )
+            await self.check_empty(name)
         collections = await self._cluster.start()
         await collections.update(SHARED_POOLS, name, lambda _: SharedPool(path="", id=""))
         await self._forget(name)

@@ -3,11 +3,13 @@
 import pytest
 
 from novacron.orchestration.backups.records import LAST_BACKUPS, STATUS
-from novacron.orchestration.backups.requests import OfBackup, RestoreBackup
+from novacron.orchestration.backups.requests import OfBackup, RestoreBackup, SetBackupSchedule
 from novacron.orchestration.frame.requests import DeleteVm
 from novacron.orchestration.host.promises import Change
+from novacron.orchestration.projects.requests import CreateProject, EditProject
 from novacron.orchestration.promises.component import Promises
 from novacron.pacing import clock
+from novacron.vm.errors import VmConflictError
 from tests.orchestration.backups.nodes import back_up
 from tests.orchestration.backups.test_runner import set_schedule
 from tests.orchestration.qemu_host import create, do, until
@@ -99,3 +101,53 @@ async def test_what_a_changed_vm_loses(a):
     assert await after(name="shop_db") == {("ends", "backup", "vault")}
     deleted = await effects(a, Change(vms={db.id: None}, removal="keeps"))
     assert deleted == {("ends", "schedule", "nightly")}
+
+
+async def test_the_plans_of_schedules_backups_and_targets_change_nothing(a, b):
+    await create(a, "db", start=False)
+    db, backup = vm_named(a.inventory, "db"), (await back_up(a))["backup"]
+    await recorded(b, db, backup["created_at"])
+    await set_schedule(b, all=True)
+    schedules, targets = b.backups.schedules, b.backups.targets
+    await faults(b, db)
+
+    async def after_set(name, **settings):
+        request = SetBackupSchedule(name=name, target="vault", at="02:00", **settings)
+        return await effects(b, await schedules.plan_set(request))
+
+    ended = {("ends", "schedule", "nightly")}
+    assert await after_set("nightly", tags=["prod"]) == ended
+    assert await after_set("nightly", all=True, keep_monthly=7) == {
+        ("changes", "schedule", "nightly")
+    }
+    assert await after_set("other", all=True) == {("begins", "schedule", "other")}
+    assert await effects(b, await schedules.plan_paused("nightly", True, by_members=False)) == ended
+    assert await effects(b, await schedules.plan_delete("nightly", by_members=False)) == ended
+
+    deletion = await targets.plan_delete(OfBackup(target="vault", backup=backup["id"]), None)
+    assert await effects(b, deletion) == {
+        ("destroys", "stored_backup", backup["id"]),
+        ("ends", "backup", "vault"),
+    }
+    removal = await targets.plan_remove("vault")
+    assert await effects(b, removal) == ended | {("ends", "backup", "vault")}
+    with pytest.raises(VmConflictError, match="in use by schedule nightly"):
+        await removal.check()
+    assert await faults(b, db) == {"schedule": "", "backup": ""}
+    assert [one["name"] for one in (await schedules.list())["schedules"]] == ["nightly"]
+
+
+async def test_a_projects_permission_puts_the_retention_of_its_members_in_force(a):
+    await a.projects.create(CreateProject(name="shop", allows=("user-network",)))
+    await create(a, "shop_db", start=False)
+    await set_schedule(a, name="shop_own", all=True, by_members=True, keep_last=1)
+    change = await a.projects.plan_edit(EditProject(project="shop", allows=("delete-backups",)))
+    assert await effects(a, change) == {("changes", "schedule", "shop_own")}
+
+
+async def test_the_removal_of_a_pool_names_the_vms_of_all_nodes_that_use_it(a, b):
+    await create(a, "db", start=False, pool="team")
+    await create(b, "web", start=False)
+    await faults(b, vm_named(a.inventory, "db"))
+    change = b.lost_pools.plan_removal("team")
+    assert [(one.vm, one.kind) for one in change.endings] == [("db", "disk"), ("db", "vm")]

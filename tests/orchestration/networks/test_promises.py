@@ -5,9 +5,12 @@ from types import SimpleNamespace
 import pytest
 
 from novacron.orchestration.host.promises import Change, PlacedVm
+from novacron.orchestration.networks.network_changes import endings_of_edit
 from novacron.orchestration.networks.promises import port_promises
+from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.promises.effects import of_promises
 from novacron.orchestration.promises.scenes import ChangedScene
+from novacron.vm.networks.trunks import parse_trunk
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Publish, Vm
 
 PORT = Publish(host_address="0.0.0.0", host_port=8080, guest_port=80)
@@ -79,3 +82,25 @@ async def test_a_rule_follows_its_peer_into_another_project_and_then_hides_its_n
     web, moved = vm("web", PORT, firewall=denying(FROM_APP)), vm("app", name="shop_secret")
     assert await promises(web, {"app": moved}) == await promises(web)
     assert "secret" not in str(await promises(web, peer=moved))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "titles"),
+    [
+        (
+            {"kind": "private", "nat": True},
+            {"nat": False},
+            ["its way out of network inner through NAT"],
+        ),
+        ({"kind": "private", "nat": False}, {"nat": True}, []),
+        ({"kind": "lan", "trunk": "10-20"}, {"trunk": "10"}, ["VLAN 20 in network inner"]),
+        ({"kind": "lan", "trunk": "10"}, {"trunk": "10-12"}, []),
+    ],
+)
+def test_what_a_nic_loses_with_its_networks_settings(old, new, titles):
+    network = GuestNetwork.model_construct(name="inner", **old)
+    web = SimpleNamespace(nics=[Nic.model_construct(network="inner", trunk=parse_trunk("10,20"))])
+    filters = SimpleNamespace(of=lambda ids: dict.fromkeys(ids, web))
+    nics = [SimpleNamespace(vm_id="1", vm_name="web")]
+    endings = endings_of_edit(network, network.model_copy(update=new), nics, filters)
+    assert [one.title for one in endings] == titles

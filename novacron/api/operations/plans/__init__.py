@@ -20,6 +20,14 @@ NAME_PREFIX: Final = "plan."
 PATH_PREFIX: Final = "/plans"
 
 _BY_MODULE: Final = {
+    "backups": """
+        backup.schedule.set backup.schedule.pause backup.schedule.resume backup.schedule.delete
+        backup.target.remove backup.delete""",
+    "hosts": "pool.remove pool.give_up replica.delete node.remove",
+    "networks": "network.edit network.delete",
+    "projects": "project.edit project.rename project.delete",
+    "sites": """
+        site.protect site.unprotect site.discard site.edit site.revoke site.switch site.migrate""",
     "vms": """
         vm.delete""",
 }

@@ -565,7 +565,7 @@ class VmRecovery:
         """
         records = {id: one for id, one in self._catalog.view().items() if one.node == node}
         for id, record in records.items():
-            if record.obstacle and not record.pool_ids:
+            if record.leaves_with_node:
                 self._catalog.cluster.publish(
                     VMS, id, lambda now: None if now and now.node == node else now
                 )

@@ -112,9 +112,7 @@ class StrandedVms:
             if (record.node not in up or record.missing)
             and id not in self._inventory.vms
             # These were lost with their node.
-            and not (
-                record.obstacle and not record.pool_ids and self._catalog.is_removed(record.node)
-            )
+            and not (record.leaves_with_node and self._catalog.is_removed(record.node))
         }
         for one in neighbours if found else ():
             for vm in one.vms if one.state == "answers" else ():

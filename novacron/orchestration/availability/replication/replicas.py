@@ -12,6 +12,7 @@ from novacron.orchestration.availability.replication.requests import CloneReplic
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.promises import Change, Loss
 from novacron.orchestration.storage.clones import clone_record
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_clone
 from novacron.orchestration.vms.provisioner import VmProvisioner
@@ -105,6 +106,11 @@ class Replicas:
         id = self.find(reference).machine.id
         await self._replica_store.remove(id)
         return {"deleted": id}
+
+    def plan_delete(self, reference: str, node_name: str) -> Change:
+        vm = self.find(reference).machine
+        title = f"the data of its replica on {node_name}"
+        return Change(losses=[Loss(vm.name, vm.id, "stored_copy", node_name, title)])
 
     async def clone(self, request: CloneReplica, caller: str) -> Task:
         """Create an independent VM from a replica; this needs no fencing."""

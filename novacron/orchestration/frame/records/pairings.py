@@ -36,6 +36,11 @@ class Grants(SharedRecord):
     min_history_seconds: int = DEFAULT_MIN_HISTORY_SECONDS
     """How far back the copies reach at least. Within that time no later round removes one."""
 
+    @property
+    def admits_returns(self) -> bool:
+        """Whether the partner can switch a VM back, which needs a copy here and a start."""
+        return bool(self.storage_bytes and self.may_start)
+
 
 class PartnerTrust(SharedRecord):
     """Which certificates are those of the partner's nodes."""

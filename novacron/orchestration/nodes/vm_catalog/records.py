@@ -70,6 +70,11 @@ class VmRecord(SharedRecord):
         return self.spec.get("on_node_loss") == "restart"
 
     @property
+    def leaves_with_node(self) -> bool:
+        """Whether the cluster forgets the VM once its node is removed: all its data is there."""
+        return bool(self.obstacle and not self.pool_ids)
+
+    @property
     def replicated(self) -> bool:
         return bool(self.spec.get("replicate_seconds"))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from novacron.cluster.state.errors import StateError
@@ -12,6 +13,7 @@ from novacron.orchestration.backups.network_definitions import definitions_for
 from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.frame.records.primaries import Handover, Primary
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.migration.messages import LEAVING, WITHDRAW, MigrationRef, OfferResponse
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.records import SiteTarget
@@ -26,7 +28,7 @@ from novacron.orchestration.sites.migration.requests import MigrateVmToSite
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SitePeers, Sites
 from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of
 from novacron.orchestration.sites.recovery import core
-from novacron.orchestration.sites.recovery.departure_notes import what_ends
+from novacron.orchestration.sites.recovery.departure_notes import change_of_departure, what_ends
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.orchestration.sites.recovery.messages import Maps
 from novacron.orchestration.sites.recovery.primaries import check_may_start
@@ -69,6 +71,13 @@ class Departures:
         if warning:
             plan["warning"] = warning
         return plan
+
+    async def change(self, request: MigrateVmToSite) -> Change:
+        vm = self.host.inventory.get(request.vm)
+        await self.hearing.primaries.cluster.load()
+        site = self.sites.pairing(request.site)
+        change = change_of_departure([vm], site, restarts=request.offline)
+        return change._replace(check=partial(self.plan, request))
 
     async def _resolve(self, request: MigrateVmToSite) -> tuple[MigrateVm, SiteTarget]:
         vm = self.host.inventory.get(request.vm)

@@ -191,15 +191,7 @@ class SiteAdministration:
             if old is None:
                 raise not_found_error(name)
             conditions.check("site", old)
-            changes = request.model_dump(include={"addresses", "listens"}, exclude_none=True)
-            new = old.model_copy(update={**changes, "grants": _changed(old.grants, request)})
-            if not (new.listens or new.addresses):
-                raise VmInvalidError(
-                    f"cannot change site {name}",
-                    why="this cluster would neither dial it nor listen for it",
-                    remedy="give --dial or --listen, or use `novacron site revoke`",
-                )
-            return new
+            return edited(old, request)
 
         await self._store.update(name, change)
         return await self.view(name)
@@ -207,21 +199,21 @@ class SiteAdministration:
     async def revoke(self, reference: str) -> responses.Site:
         """Revoke a pairing. Its record stays for the copies that name it, unless it was never used."""
         name = await self._name_of(reference)
-        changes = {"state": "revoked", "revoked_at": self._local.credentials.now()}
-        before = self._store.get(name)
+        before, now = self._store.get(name), self._local.credentials.now()
 
         def change(old: Pairing | None) -> Pairing | None:
             conditions.check("site", old)
-            if old is None or not old.paired_at:
-                return None
-            return old if old.state == "revoked" else old.model_copy(update=changes)
+            return revoked(old, now) if old and old.paired_at else None
 
         after = await self._store.update(name, change)
-        return await self._describe(after or before.model_copy(update=changes))
+        return await self._describe(after or revoked(before, now))
 
     async def _name_of(self, reference: str) -> str:
+        return (await self.find(reference)).name
+
+    async def find(self, reference: str) -> Pairing:
         await self._store.load()
-        return self._store.get(reference).name
+        return self._store.get(reference)
 
     async def list_all(self) -> responses.SiteList:
         await self._store.load()
@@ -281,6 +273,24 @@ class SiteAdministration:
             "revoked_at": pairing.revoked_at or None,
             "token_expires_at": pairing.token_expires_at if pairing.state == "invited" else None,
         }
+
+
+def edited(old: Pairing, request: EditSite) -> Pairing:
+    """Raises VmInvalidError."""
+    changes = request.model_dump(include={"addresses", "listens"}, exclude_none=True)
+    new = old.model_copy(update={**changes, "grants": _changed(old.grants, request)})
+    if not (new.listens or new.addresses):
+        raise VmInvalidError(
+            f"cannot change site {old.name}",
+            why="this cluster would neither dial it nor listen for it",
+            remedy="give --dial or --listen, or use `novacron site revoke`",
+        )
+    return new
+
+
+def revoked(old: Pairing, now: float) -> Pairing:
+    changes = {"state": "revoked", "revoked_at": now}
+    return old if old.state == "revoked" else old.model_copy(update=changes)
 
 
 def _check_replaceable(old: Pairing | None, request: NewSite, wire_id: str) -> None:

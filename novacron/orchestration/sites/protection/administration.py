@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -13,6 +14,7 @@ from novacron.orchestration.frame.records.pairings import Pairing
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.costs import cost_of_round
+from novacron.orchestration.host.promises import Change, Loss, RecordChange
 from novacron.orchestration.nodes.vm_history.core import KnownVm
 from novacron.orchestration.sites.copies.messages import (
     CHECK,
@@ -84,21 +86,10 @@ class Administration:
 
     async def protect(self, request: ProtectVms) -> responses.SiteProtected:
         """Raises NovaCronError, also if the other site is unreachable or refuses the settings."""
-        await self._cluster.load()
-        pairing = self._sites.pairing(request.site)
-        if pairing.state != "paired":
-            raise VmConflictError(
-                f"cannot protect VMs at site {pairing.name}",
-                why=f"the pairing is {pairing.state}",
-                remedy="pair the sites with `novacron site add` and `novacron site join`",
-            )
+        pairing = await self._paired(request)
         async with self._lock:
             existing = await self._read(pairing)
-            chosen = self._select(request, self._vms.names(self._vms.all()))
-            # A dry run may check the settings for VMs that have yet to be created.
-            is_preview = request.replace and request.dry_run and request.protection
-            if not (chosen.vms or chosen.tags or is_preview):
-                _named(existing, None if request.replace else request.protection, "protect")
+            chosen = self._select_to_protect(existing, request)
             own, changes, after = self._plan(existing, pairing, chosen, request)
             conditions.check("protection", {one.key: one for one in existing}.get(own.key))
             covered = [vm for vm in self._vms.all().values() if applying(after, vm) == own]
@@ -134,6 +125,44 @@ class Administration:
             "dry_run": request.dry_run,
             "rounds": rounds,
         }
+
+    async def plan_protect(self, request: ProtectVms) -> Change:
+        pairing = await self._paired(request)
+        existing = await self._read(pairing)
+        chosen = self._select_to_protect(existing, request)
+        _, changes, _ = self._plan(existing, pairing, chosen, request)
+        check = partial(self.protect, request.model_copy(update={"dry_run": True}))
+        return self._change(existing, changes)._replace(check=check)
+
+    async def _paired(self, request: ProtectVms) -> Pairing:
+        await self._cluster.load()
+        pairing = self._sites.pairing(request.site)
+        if pairing.state != "paired":
+            raise VmConflictError(
+                f"cannot protect VMs at site {pairing.name}",
+                why=f"the pairing is {pairing.state}",
+                remedy="pair the sites with `novacron site add` and `novacron site join`",
+            )
+        return pairing
+
+    def _select_to_protect(self, existing: Sequence[Protection], request: ProtectVms) -> Selection:
+        chosen = self._select(request, self._vms.names(self._vms.all()))
+        # A dry run may check the settings for VMs that have yet to be created.
+        is_preview = request.replace and request.dry_run and request.protection
+        if not (chosen.vms or chosen.tags or is_preview):
+            _named(existing, None if request.replace else request.protection, "protect")
+        return chosen
+
+    def _change(
+        self, existing: Sequence[Protection], changes: Mapping[str, Protection | None]
+    ) -> Change:
+        after = [*filter(None, {**{one.key: one for one in existing}, **changes}.values())]
+        vms = self._vms.all().values()
+        return Change(
+            records=[RecordChange(PROTECTIONS.name, key, new) for key, new in changes.items()],
+            concerns=[vm.id for vm in vms if applying(existing, vm) != applying(after, vm)],
+            components=["site_protection"],
+        )
 
     def _plan(
         self,
@@ -197,27 +226,8 @@ class Administration:
         pairing = self._sites.pairing(request.site)
         async with self._lock:
             existing, known = await self._read(pairing), self._vms.all()
-            # A deleted VM keeps its place, for the day that it is restored from the trash.
-            names = {id: name for one in existing for id, name in one.vms.items()}
-            current = {vm.name for vm in known.values()}
-            names = {
-                id: f"{name} (deleted)" if name in current else name for id, name in names.items()
-            }
-            chosen = self._select(request, names | {id: vm.name for id, vm in known.items()})
-            changes = {one.key: selection.without(one, chosen) for one in existing}
-            subject = ""
-            if request.protection or not (chosen.vms or chosen.tags):
-                named = _named(existing, request.protection, "unprotect")
-                conditions.check("protection", named)
-                subject, changes[named.key] = named.key, None
-            elif conditions.is_conditional("protection"):
-                raise VmInvalidError(
-                    "cannot unprotect VMs or tags with If-Match",
-                    why="they may be in several protections, and an ETag is that of one",
-                    remedy="protect what stays, with `replace` and If-Match",
-                )
+            changes, subject = self._removal(pairing, existing, known, request)
             after = [*filter(None, changes.values())]
-            _check_removed(pairing, existing, after, chosen, known)
             if not request.dry_run:
                 await self._save(existing, changes, subject)
         ended = [vm for vm in known.values() if applying(existing, vm) and not applying(after, vm)]
@@ -227,6 +237,41 @@ class Administration:
             "removed": sorted(one.name for one in existing if changes[one.key] is None),
             "dry_run": request.dry_run,
         }
+
+    async def plan_unprotect(self, request: UnprotectVms) -> Change:
+        await self._cluster.load()
+        pairing = self._sites.pairing(request.site)
+        existing = await self._read(pairing)
+        return self._change(existing, self._removal(pairing, existing, self._vms.all(), request)[0])
+
+    def _removal(
+        self,
+        pairing: Pairing,
+        existing: Sequence[Protection],
+        known: Mapping[VmId, KnownVm],
+        request: UnprotectVms,
+    ) -> tuple[dict[str, Protection | None], str]:
+        """Return what is left of each protection by key, and the key of one that goes as a whole."""
+        # A deleted VM keeps its place, for the day that it is restored from the trash.
+        names = {id: name for one in existing for id, name in one.vms.items()}
+        current = {vm.name for vm in known.values()}
+        names = {id: f"{name} (deleted)" if name in current else name for id, name in names.items()}
+        chosen = self._select(request, names | {id: vm.name for id, vm in known.items()})
+        changes = {one.key: selection.without(one, chosen) for one in existing}
+        subject = ""
+        if request.protection or not (chosen.vms or chosen.tags):
+            named = _named(existing, request.protection, "unprotect")
+            conditions.check("protection", named)
+            subject, changes[named.key] = named.key, None
+        elif conditions.is_conditional("protection"):
+            raise VmInvalidError(
+                "cannot unprotect VMs or tags with If-Match",
+                why="they may be in several protections, and an ETag is that of one",
+                remedy="protect what stays, with `replace` and If-Match",
+            )
+        after = [*filter(None, changes.values())]
+        _check_removed(pairing, existing, after, chosen, known)
+        return changes, subject
 
     def _select(self, request: SelectForSite, names: Mapping[VmId, str]) -> Selection:
         known = {id: (id, name) for id, name in names.items()}
@@ -307,6 +352,11 @@ class Administration:
         found = await self._find(request, held_only=True)
         await self._copies.discard(copy_key(found.pairing.id, found.vm_id))
         return found.name, found.vm_id
+
+    async def plan_discard(self, request: OfSiteCopy) -> Change:
+        pairing, vm_id, name, _ = await self._find(request, held_only=True)
+        title = "its copy at this site with all its rounds"
+        return Change(losses=[Loss(name, vm_id, "stored_copy", pairing.name, title)])
 
     async def _find(self, request: OfSiteCopy, *, held_only: bool) -> _Found:
         await self._cluster.load()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.frame.controller import BackgroundWork
@@ -17,6 +18,7 @@ from novacron.orchestration.sites.protection.delivery import Delivery
 from novacron.orchestration.sites.protection.known_vms import KnownVms
 from novacron.orchestration.sites.protection.metrics import SiteMetrics
 from novacron.orchestration.sites.protection.named_vms import NamedVms
+from novacron.orchestration.sites.protection.pairing_changes import change_of_pairing
 from novacron.orchestration.sites.protection.promises import CopyPromises
 from novacron.orchestration.sites.protection.round_requests import RoundRequests
 from novacron.orchestration.sites.protection.selection import DEFAULT_POLICY
@@ -45,6 +47,7 @@ class ProtectionServices(FeatureServices):
         )
         self.sender = Sender(host, context, Delivery(context, copies.sites, self.rounds))
         vms = KnownVms(host, context)
+        self.change_of_pairing = partial(change_of_pairing, context.cluster, vms)
         self.report = SiteReport(context, copies, vms, self.sender.progress)
         self.copy_promises = CopyPromises(context.cluster, copies.sites, self.report, self.sender)
         requests = RoundRequests(context, self.sender)

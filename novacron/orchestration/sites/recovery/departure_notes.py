@@ -7,9 +7,35 @@ from collections.abc import Sequence
 
 from novacron.orchestration.backups.schedule_notes import note_on_leaving
 from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.records.pairings import Pairing
+from novacron.orchestration.host.promises import Change, Loss, Promise
 from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of
 from novacron.orchestration.sites.recovery.primaries import site_name
 from novacron.vm.spec import Vm
+
+
+def change_of_departure(vms: Sequence[Vm], site: Pairing, *, restarts: bool) -> Change:
+    """The settings of *vms* go along to *site*, which judges them by its own hosts and grants."""
+    names = {vm.name.lower() for vm in vms}
+
+    def travels(promise: Promise) -> bool:
+        if promise.kind in ("start_order", "near", "away_from"):
+            return promise.subject.lower() in names
+        if promise.kind == "site_copy":
+            return promise.subject == site.name  # That site copies the VM back.
+        return promise.kind != "schedule"
+
+    return Change(
+        vms={vm.id: None for vm in vms},
+        removal="keeps",
+        travels=travels,
+        power={vm.id: "restarts" for vm in vms if restarts and vm.wanted == "running"},
+        losses=[
+            Loss(vm.name, vm.id, "snapshot", one.name, f"snapshot {one.name}", to_trash=True)
+            for vm in vms
+            for one in vm.visible_snapshots()
+        ],
+    )
 
 
 def what_ends(cluster: ClusterRecords, vms: Sequence[Vm], pairing: str) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import trio
@@ -15,6 +16,7 @@ from novacron.orchestration.frame.records.pairings import Pairing
 from novacron.orchestration.frame.records.primaries import Handover, Primary
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.nodes.vm_history.census import away_vms
@@ -22,7 +24,7 @@ from novacron.orchestration.sites.copies.messages import LIST, OfCopy
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, Sites
 from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of
 from novacron.orchestration.sites.recovery import core, messages
-from novacron.orchestration.sites.recovery.departure_notes import what_ends
+from novacron.orchestration.sites.recovery.departure_notes import change_of_departure, what_ends
 from novacron.orchestration.sites.recovery.departure_steps import RoundStep, StopStep
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.orchestration.sites.recovery.inspection import INSPECT_SECONDS
@@ -108,6 +110,15 @@ class Switches:
         subject = f"VMs to {site.name}"
         return await self._host.tasks.enqueue(SwitchTask(request=request), subject, caller=caller)
 
+    async def plan(self, request: SwitchSite) -> Change:
+        site, vms = await self._choose(request)
+        change = change_of_departure([vm for vm, _ in vms], site, restarts=True)
+        return change._replace(check=partial(self._check_planned, site, vms))
+
+    async def _check_planned(self, site: Pairing, vms: Sequence[Leaving]) -> None:
+        offer = Offer(token=new_id(), vms=_offered(vms))
+        _check_accepted(site, await self._check_copied(site, vms, offer, is_real=False))
+
     async def _choose(self, request: SwitchSite) -> tuple[Pairing, list[Leaving]]:
         cluster, local = self._context.cluster, self._host.inventory.vms
         await cluster.load()
@@ -174,7 +185,7 @@ class Switches:
         await self._hearing.ask(self._sites.pairing(request.site).id)
         site, vms = await self._choose(request)
         switch = _Switch(task, request, site, vms, Offer(token=new_id(), vms=_offered(vms)))
-        answer = await self._check_copied(switch)
+        answer = await self._check_copied(site, vms, switch.offer, is_real=not request.dry_run)
         notes = [*answer.notes, *self._notes(switch)]
         if request.dry_run:
             await task.commit(result=result_of(answer.vms, notes, dry_run=True))
@@ -182,7 +193,7 @@ class Switches:
         await self._steps.will_use(task, [one.node for one in vms])
         # So that little is left for the round during which the VMs are down.
         await self._send_rounds(switch, "sending the changes")
-        answer = await self._check(self._refreshed(switch))
+        answer = await self._check(site, self._refreshed(switch).offer, is_real=True)
         switch = self._refreshed(switch)
         await self._steps.will_use(task, [one.node for one in switch.vms])
         notes = self._notes(switch)
@@ -204,7 +215,7 @@ class Switches:
         ]
         notes += what_ends(self._context.cluster, [vm for vm, _ in switch.vms], switch.site.id)
         grants = switch.site.grants
-        if not (grants.storage_bytes and grants.may_start):
+        if not grants.admits_returns:
             notes.append(
                 f"to get the VMs back, run here: novacron site edit {switch.site.name}"
                 + ("" if grants.storage_bytes else " --storage SIZE")
@@ -212,22 +223,24 @@ class Switches:
             )
         return notes
 
-    async def _check_copied(self, switch: _Switch) -> Answer:
+    async def _check_copied(
+        self, site: Pairing, vms: Sequence[Leaving], offer: Offer, *, is_real: bool
+    ) -> Answer:
         """Like :meth:`_check`, but without the VMs whose first round the switch has yet to send."""
         with contextlib.suppress(VmNotFoundError, VmConflictError):
-            answer = await self._check(switch)
+            answer = await self._check(site, offer, is_real=is_real)
             if not result_of(answer.vms)["failed"]:
                 return answer
         why = "it has no copy yet; the switch sends one first, and checks it then"
         unchecked = {
             vm.id: Outcome(id=vm.id, name=vm.name, state="skipped", why=why)
-            for vm, _ in switch.vms
-            if await self._lacks_round(switch.site, vm.id)
+            for vm, _ in vms
+            if await self._lacks_round(site, vm.id)
         }
         answer = Answer(node="")
-        if rest := tuple(vm for vm in switch.offer.vms if vm.id not in unchecked):
-            offer = switch.offer.model_copy(update={"vms": rest})
-            answer = await self._check(switch._replace(offer=offer))
+        if rest := tuple(vm for vm in offer.vms if vm.id not in unchecked):
+            offer = offer.model_copy(update={"vms": rest})
+            answer = await self._check(site, offer, is_real=is_real)
         return answer.model_copy(update={"vms": (*answer.vms, *unchecked.values())})
 
     async def _lacks_round(self, site: Pairing, id: str) -> bool:
@@ -239,18 +252,12 @@ class Switches:
             return False  # The check reports the lost holder.
         return not kept.rounds
 
-    async def _check(self, switch: _Switch) -> Answer:
+    async def _check(self, site: Pairing, offer: Offer, *, is_real: bool) -> Answer:
         """Raises VmError, except in a dry run, if the other site could not run a VM."""
-        is_real = not switch.request.dry_run
-        offer = switch.offer.model_copy(update={"ends_tests": is_real})
-        peers = self._sites.peers(switch.site.id)
+        offer, peers = offer.model_copy(update={"ends_tests": is_real}), self._sites.peers(site.id)
         answer = await messages.CHECK.call(peers, ANY_NODE, offer, timeout_seconds=INSPECT_SECONDS)
-        if is_real and (failures := result_of(answer.vms)["failed"]):
-            raise VmConflictError(
-                switch.what,
-                why=f"there, {'; '.join(failures)}",
-                remedy="nothing was stopped; fix that, and run the command again",
-            )
+        if is_real:
+            _check_accepted(site, answer)
         return answer
 
     async def _send_rounds(self, switch: _Switch, title: str) -> dict[str, str]:
@@ -380,6 +387,15 @@ class Switches:
             for vm, _ in switch.vms
         ]
         await switch.task.commit(result=result_of(outcomes, notes))
+
+
+def _check_accepted(site: Pairing, answer: Answer) -> None:
+    if failures := result_of(answer.vms)["failed"]:
+        raise VmConflictError(
+            f"cannot switch to site {site.name}",
+            why=f"there, {'; '.join(failures)}",
+            remedy="nothing was stopped; fix that, and run the command again",
+        )
 
 
 def _offered(vms: Sequence[Leaving]) -> tuple[OfferedVm, ...]:

@@ -157,7 +157,7 @@ class CephPools:
         if (server := self._saved.servers.get(name)) is not None:
             await server.probe()
 
-    async def remove(self, request: RemovePool) -> responses.Deleted:
+    async def check_remove(self, request: RemovePool) -> None:
         if (server := self._saved.servers.get(request.pool)) is None:
             raise VmNotFoundError(
                 f"pool {request.pool} was not added with `pool add`",
@@ -171,6 +171,9 @@ class CephPools:
                     f"pool {request.pool} is in use by {contents}",
                     remedy="delete them, or move disks with `novacron vm disk move`",
                 )
+
+    async def remove(self, request: RemovePool) -> responses.Deleted:
+        await self.check_remove(request)
         collections = await self._cluster.start()
         await collections.update(CEPH_POOLS, request.pool, lambda _: CephPool(settings=None))
         await self._saved.save(request.pool, None)

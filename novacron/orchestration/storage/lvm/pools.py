@@ -126,7 +126,7 @@ class LvmPools:
         """Remove the pool from the nodes, and leave its volume group. Raises VmError, StateError."""
         async with self._parts.lock:
             if not force:
-                await self._check_empty(name)
+                await self.check_empty(name)
             own = self._saved.settings.get(name)
             if own is None or own.is_shared:
                 collections = await self._cluster.start()
@@ -134,7 +134,7 @@ class LvmPools:
             await self._parts.adoption.forget(name)
         return {"deleted": name}
 
-    async def _check_empty(self, name: str) -> None:
+    async def check_empty(self, name: str) -> None:
         try:
             group = self.group(name, f"cannot remove pool {name}")
             await self._pools.require_present([name])

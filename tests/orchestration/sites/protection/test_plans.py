@@ -1,0 +1,63 @@
+"""What plans say about the copies at another site. No guest runs."""
+
+import pytest
+
+from tests.orchestration.sites.protection.test_status import create, idle, shown
+from tests.orchestration.sites.recovery.test_two_sites import (
+    BY_FORCE,
+    done,
+    grant,
+    has_left,
+    sites,
+)
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+def effects(plan):
+    assert plan["unknown"] == []
+    return {(one["vm"], one["outcome"], one["kind"], one["subject"]) for one in plan["effects"]}
+
+
+async def planned(node, method, path, **body):
+    plan = await node.call(method, f"plans/{path}", **body)
+    assert plan["refusal"] is None
+    return effects(plan)
+
+
+async def test_what_ends_with_a_protection_a_grant_a_copy_or_a_pairing(tmp_path):
+    async with sites(tmp_path) as ([main], [dr]):
+        await create(main, "db")
+        protection = {"site": "dr", "vms": ["db"]}
+        begun = {("db", "begins", "site_copy", "dr")}
+        assert await planned(main, "POST", "site-protections", **protection) == begun
+        assert (await main.call("GET", "site-status"))["protections"] == []
+        assert effects((await main.call("POST", "site-protections", **protection))["plan"]) == begun
+        await shown(main, "sent", state="ok")
+        await shown(dr, "held", state="ok")
+
+        slower = await planned(main, "POST", "site-protections", **protection, every_seconds=900)
+        assert slower == {("db", "changes", "site_copy", "dr")}
+        ended = {("db", "ends", "site_copy", "dr")}
+        assert await planned(main, "POST", "site-protections/remove", **protection) == ended
+        assert await planned(main, "POST", "sites/dr/revoke") == ended
+        for grants in ({"storage_bytes": 0}, {"projects": ["shop"]}):
+            assert await planned(dr, "PATCH", "sites/main", **grants) == {
+                ("db", "ends", "site_copy", "main")
+            }
+        assert await planned(dr, "PATCH", "sites/main", min_history_seconds=60) == set()
+        assert await planned(dr, "DELETE", "site-copies/db") == {
+            ("db", "destroys", "stored_copy", "main")
+        }
+
+        assert await planned(main, "POST", "sites/dr/switch", vms=["db"]) == set()
+        await grant([dr], may_start=False)
+        refused = await main.call("POST", "plans/sites/dr/switch", vms=["db"])
+        assert "start" in str(refused["refusal"])
+        await grant([dr], may_start=True)
+        await idle(main)
+        await done(main, "sites/dr/switch", vms=["db"], **BY_FORCE)
+        await until(lambda: has_left(main, "db"))
+        plan = await main.call("PATCH", "plans/sites/dr", may_start=False)
+        assert [one["text"] for one in plan["effects"]] == ["db loses its way back from site dr"]
