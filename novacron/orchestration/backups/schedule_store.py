@@ -45,7 +45,7 @@ class ScheduleStore:
     In a *dry_run* they check and return the same, and write nothing.
     """
 
-    def __init__(self, collections: Collections, *, dry_run: bool) -> None:
+    def __init__(self, collections: Collections, *, dry_run: bool = False) -> None:
         self._collections = collections
         self._is_dry_run = dry_run
 
