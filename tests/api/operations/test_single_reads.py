@@ -202,6 +202,7 @@ async def test_a_member_reads_one_item_as_their_list_shows_it(node: Node, tmp_pa
         hidden, absent = [await member.get(f"/backup-schedules/{one}") for one in ("Nightly", "x1")]
         assert hidden.json()["detail"].replace("nightly", "x1") == absent.json()["detail"]
         saved = (await member.post("/backup-schedules", json=schedule | {"all": True})).json()
+        assert saved.pop("warnings")[0].endswith("ask an administrator to run `novacron doctor`")
         assert (await member.get("/backup-schedules/nightly")).json() == saved
     assert (await node.get("/backup-schedules/nightly"))["vms"] == ["shop_web"]
     assert (await node.get("/backup-schedules/nightly?by_members=true"))["all"]
