@@ -100,7 +100,7 @@ class EffectiveFirewallRule(TypedDict):
     reason: Annotated[str, "What it is for, or empty."]
 
 
-class VmFirewall(TypedDict):
+class VmFirewall(Planned):
     """The filter on a VM's NICs in guest networks. The first matching rule decides."""
 
     vm: Annotated[str, "The VM's name."]

@@ -16,7 +16,15 @@ PromiseKind = Literal[
     "port",
 ]
 PartKind = Literal[
-    "vm", "disk", "nic", "snapshot", "disk_content", "trash_entry", "stored_backup", "stored_copy"
+    "vm",
+    "disk",
+    "nic",
+    "snapshot",
+    "disk_content",
+    "firmware",
+    "trash_entry",
+    "stored_backup",
+    "stored_copy",
 ]
 Outcome = Literal[
     "destroys", "trashes", "ends", "stops", "restarts", "needs_restart", "changes", "begins"

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
         Execute,
         OfVm,
         ReadLog,
+        ReplaceVm,
         RestartVm,
         StopVm,
     )
@@ -102,6 +103,21 @@ class VmOperations(Group):
         Refused at once if a name, image, port or size is unusable, or the host lacks memory."""
         creation = (await self._use(Scheduling)).vm_creation
         return await creation.create(request, str(caller), caller.principal, here=caller.here)
+
+    @operation(
+        "plan.vm.replace", "POST /plans/vms/{vm}/replacement", action="vm.delete", dry_run="always"
+    )
+    @members(f"vm:vm trash on:node {NEW_VM_FIELDS}")
+    async def plan_replacement(self, caller: Caller, request: ReplaceVm) -> responses.Plan:
+        """Show what deleting a VM and creating another would end, destroy or refuse, and change
+        nothing (dry run). The old VM's name, room, quota, addresses and ports count as free."""
+        from novacron.api.operations.plans.planning import Planning
+        from novacron.api.operations.plans.vms import Changes
+
+        changes = Changes(self._services)
+        return await Planning(self._services).dry_run_of(
+            lambda: changes.vm_replace(caller, request), caller
+        )
 
     @operation("vm.import.plan", "POST /vms/import/plan", action="vm.create", dry_run="always")
     @members(f"{IMPORT_FIELDS} descriptor")

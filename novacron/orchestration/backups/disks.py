@@ -6,13 +6,13 @@ One task reads the backup without holding the VM, and a second one holds it only
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from novacron.files.stored import new_id
 from novacron.orchestration.backups.attachments import BackupAttachments
-from novacron.orchestration.backups.library import BackupLibrary
+from novacron.orchestration.backups.library import BackupLibrary, within_dry_run
 from novacron.orchestration.backups.lineage import Projects
 from novacron.orchestration.backups.requests import AttachBackup, ReplaceFromBackup
 from novacron.orchestration.backups.restores import run_subtask
@@ -24,6 +24,7 @@ from novacron.orchestration.host.costs import (
     cost_of_disks,
     disks_of,
 )
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.storage.restores import VmRestores
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.protection import check_unprotected
@@ -199,9 +200,31 @@ class BackupDisks:
         self, request: ReplaceFromBackup, caller: str, usable: Projects = frozenset()
     ) -> Task:
         vm = self._inventory.get(request.vm)
-        check_unprotected(vm, f"replace the disks of {vm.name}")
-        check_restored(vm, f"cannot replace the disks of {vm.name}")
+        _check_may_replace(vm)
         return await self._enqueue(ReplaceTask, request, vm, caller, usable)
+
+    def plan_replace(self, request: ReplaceFromBackup, usable: Projects) -> Change:
+        """Only a dry run reads the backup, and so knows which disks that lacks."""
+        vm = self._inventory.get(request.vm)
+
+        async def with_saved_disks() -> Change:
+            _check_may_replace(vm)
+            with within_dry_run(request.target):
+                reader, _ = await self._open(
+                    None, await self._arguments(ReplaceTask, request, vm, usable)
+                )
+            ids = {disk.name: disk.id for disk in writable_disks(vm)}
+            disks = [
+                disk.model_copy(update={"id": ids.get(disk.name, new_id()), "image": None})
+                for disk in await self._place_disks(vm, reader.manifest.vm)
+            ]
+            after = _with_writable_disks(vm, disks)
+            await self._admission.admit(after, Purpose.RESTORE, runs=vm.wanted == "running")
+            if vm.wanted == "running":
+                await self._power.check_may_launch(after)
+            return self._restores.replacing_content(vm, after)._replace(notes=reader.doubts)
+
+        return self._restores.replacing_content(vm, vm)._replace(refine=with_saved_disks)
 
     async def attach(
         self, request: AttachBackup, caller: str, usable: Projects = frozenset()
@@ -226,13 +249,20 @@ class BackupDisks:
         caller: str,
         usable: Projects,
     ) -> Task:
+        arguments = await self._arguments(kind, request, vm, usable)
+        return await self._tasks.enqueue(arguments, vm.name, caller=caller)
+
+    async def _arguments(
+        self, kind: type[ReplaceTask], request: ReplaceFromBackup, vm: Vm, usable: Projects
+    ) -> ReplaceTask:
         target = await self._library.find_target(request.target)
         source = request.source or with_project(vm.name)
         resolved = {"vm": vm.id, "target": target.name, "source": source, "usable": usable}
-        arguments = kind.model_validate(request.model_dump() | resolved)
-        return await self._tasks.enqueue(arguments, vm.name, caller=caller)
+        return kind.model_validate(request.model_dump() | resolved)
 
-    async def _open(self, task: TaskContext, arguments: ReplaceTask) -> tuple[BackupReader, Vm]:
+    async def _open(
+        self, task: TaskContext | None, arguments: ReplaceTask
+    ) -> tuple[BackupReader, Vm]:
         reader = await self._library.open_backup(
             task, arguments.target, arguments.source, arguments.at, arguments.usable
         )
@@ -255,20 +285,25 @@ class BackupDisks:
             raise VmError("the restore was interrupted", remedy="run it again")
         await self._steps[arguments.parent](task, self._inventory.get(arguments.id))
 
-    async def _run_replace(self, task: TaskContext, arguments: ReplaceTask) -> None:
-        reader, vm = await self._open(task, arguments)
-        _check_replaceable(vm, reader.manifest.vm)
+    async def _place_disks(self, vm: Vm, saved: Vm) -> list[Disk]:
+        """Return the *saved* disks in the pools of *vm*. Raises VmError unless they fit it."""
+        _check_replaceable(vm, saved)
         pools = {disk.name: disk.pool for disk in writable_disks(vm)}
         placed = [
             disk.model_copy(update={"pool": pools.get(disk.name, vm.pool)})
-            for disk in writable_disks(reader.manifest.vm)
+            for disk in writable_disks(saved)
         ]
         what = "the disks of the backup and, until they are merged, an overlay of each"
         await allocation.require_room(self._pools, placed * 2, what)
+        return placed
+
+    async def _run_replace(self, task: TaskContext, arguments: ReplaceTask) -> None:
+        reader, vm = await self._open(task, arguments)
+        pools = {disk.name: disk.pool for disk in await self._place_disks(vm, reader.manifest.vm)}
         async with contextlib.AsyncExitStack() as stack:
             disks = {}
             for disk in writable_disks(reader.manifest.vm):
-                pool = self._pools.get(pools.get(disk.name, vm.pool))
+                pool = self._pools.get(pools[disk.name])
                 one = await stack.enter_async_context(reader.restored_disk(self._pools, pool, disk))
                 file = volumes.new_name(vm.id, disk.name)
                 changes = {"pool": pool.name, "file": file, "size_bytes": one.size_bytes}
@@ -277,7 +312,7 @@ class BackupDisks:
             swapped = await self._apply(task, vm, partial(self._swap_disks, reader, disks))
         restored = cast("responses.SnapshotRestoreResult", swapped)
         backup = backup_view(arguments.target, reader.backup)
-        removed = sorted(pools.keys() - {disk.name for disk in disks})
+        removed = sorted({disk.name for disk in writable_disks(vm)} - pools.keys())
         notes = [*reader.doubts, *filter(None, [restored.get("warning")])]
         result: responses.BackupReplaceResult = {
             **restored,
@@ -291,9 +326,7 @@ class BackupDisks:
     ) -> None:
         """Make the disks a hidden snapshot and restore that, which trashes the current ones."""
         _check_replaceable(vm, reader.manifest.vm)
-        others = [disk for disk in vm.disks if disk not in writable_disks(vm)]
-        then = vm.model_copy(update={"disks": (*disks, *others), "current": None})
-        validate_devices(then)
+        then = _with_writable_disks(vm, disks)
         entry = displaced_state(then, new_id(), self._trash.new_marker("restore"))
         entry = entry.model_copy(update={"state_files": state_files.snapshot_copies(vm, entry.id)})
         created = tuple((disk.pool, disk.file) for disk in disks)
@@ -344,6 +377,19 @@ class BackupDisks:
         task.progress("waiting for the guest to release the disk")
         await self._attachments.detach(arguments.id)
         await task.commit()
+
+
+def _with_writable_disks(vm: Vm, disks: Iterable[Disk]) -> Vm:
+    """Raises VmInvalidError if the *disks* do not fit the VM's other devices."""
+    others = [disk for disk in vm.disks if disk not in writable_disks(vm)]
+    then = vm.model_copy(update={"disks": (*disks, *others), "current": None})
+    validate_devices(then)
+    return then
+
+
+def _check_may_replace(vm: Vm) -> None:
+    check_unprotected(vm, f"replace the disks of {vm.name}")
+    check_restored(vm, f"cannot replace the disks of {vm.name}")
 
 
 def _check_replaceable(vm: Vm, saved: Vm) -> None:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
+from typing import Final
+
+import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.backups import core, lineage
@@ -27,6 +31,7 @@ from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.vm_catalog.records import VMS, VmRecord
 from novacron.orchestration.nodes.vm_history.census import away_vms, take_census
 from novacron.orchestration.nodes.vm_history.core import Census
+from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.references import as_name
@@ -43,8 +48,11 @@ from novacron.vm.backups.reader import BackupReader
 from novacron.vm.backups.repository import Repository
 from novacron.vm.backups.restic import Restic
 from novacron.vm.backups.writer import Progress
-from novacron.vm.errors import VmNotFoundError, VmUnavailableError
+from novacron.vm.errors import VmNotFoundError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.spec import NO_VM_ID, Vm
+
+DRY_RUN_SECONDS: Final = hang_timeout(20.0)
+"""Less than another node waits for a forwarded call."""
 
 
 class BackupLibrary:
@@ -116,10 +124,11 @@ class BackupLibrary:
         )
 
     async def open(
-        self, task: TaskContext, name: str, vm_id: VmId = NO_VM_ID
+        self, task: TaskContext | None, name: str, vm_id: VmId = NO_VM_ID
     ) -> tuple[Repository, Index]:
         """Open a target, and list the backups of all VMs or of one."""
-        task.progress(f"listing the backups in {name}")
+        if task is not None:
+            task.progress(f"listing the backups in {name}")
         repository = self.repository(await self.find_target(name), task)
         return repository, self.with_owners(await repository.index(vm_id))
 
@@ -229,7 +238,7 @@ class BackupLibrary:
         )
 
     async def open_backup(
-        self, task: TaskContext, target: str, source: str, at: float | None, usable: Projects
+        self, task: TaskContext | None, target: str, source: str, at: float | None, usable: Projects
     ) -> BackupReader:
         """Open the backup that :meth:`choose` returns. Raises VmError."""
         repository, index = await self.open(task, target)
@@ -255,5 +264,18 @@ class BackupLibrary:
             self.cluster.publish(STATUS, before.id, lambda _: None)
 
 
-def byte_progress(task: TaskContext) -> Progress:
-    return lambda text, done, total: task.progress(text, done, total, "bytes")
+def byte_progress(task: TaskContext | None) -> Progress:
+    return lambda text, done, total: task.progress(text, done, total, "bytes") if task else None
+
+
+@contextlib.contextmanager
+def within_dry_run(target: str) -> Iterator[None]:
+    """Give up on a slow *target* while the caller still waits for the plan."""
+    with trio.move_on_after(DRY_RUN_SECONDS):
+        yield
+        return
+    raise VmUnresponsiveError(
+        f"cannot read the backup in target {target} for a dry run",
+        why=f"that takes more than {DRY_RUN_SECONDS:g} s",
+        remedy="try again; the restore itself has no such limit",
+    )

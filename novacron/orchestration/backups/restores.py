@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Literal
 
 from novacron.files.stored import Stored, new_id
-from novacron.orchestration.backups.library import BackupLibrary, byte_progress
+from novacron.orchestration.backups.library import BackupLibrary, byte_progress, within_dry_run
 from novacron.orchestration.backups.lineage import Projects, existing_vm, is_own
 from novacron.orchestration.backups.live_restores import LiveRestores
 from novacron.orchestration.backups.network_definitions import create_command
@@ -18,6 +18,7 @@ from novacron.orchestration.host.costs import (
 )
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.hooks import Hooks
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.host.relations import renamed
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.nodes.vm_history.core import ancestors_of
@@ -128,6 +129,26 @@ class BackupRestores:
         task = await self._tasks.enqueue(arguments, name, caller=caller, holds=[arguments.id])
         return await self._live.start_after(task) if request.live else task
 
+    def plan(self, request: RestoreBackup, usable: Projects) -> Change:
+        """Only a dry run reads the backup, and so knows the VM."""
+
+        async def with_new_vm() -> Change:
+            arguments = RestoreTask(id=new_id(), request=request, usable=usable)
+            with within_dry_run(request.target):
+                placed, name, index, reader = await self._choose(None, arguments)
+            saved = reader.manifest.vm
+            returning = await self.preview(saved, name)
+            held = held_back(saved, returning.origin)[0]
+            vm = await self._imports.preview_restore(held, name, request.pool)
+            notes = [
+                *self._notes(placed, index, reader, usable),
+                *returning.taken,
+                *returning.notes,
+            ]
+            return Change(edited=[vm], notes=notes)
+
+        return Change(new_names=[_new_name(request, as_name(request.source))], refine=with_new_vm)
+
     async def _check_name_free(self, name: str) -> None:
         try:
             await self._admission.names.check(name)
@@ -138,10 +159,11 @@ class BackupRestores:
                 remedy="restore a copy with --name NEW, or replace the VM's disks with --replace",
             ) from exc
 
-    async def _run_restore(self, task: TaskContext, arguments: RestoreTask) -> None:
+    async def _choose(
+        self, task: TaskContext | None, arguments: RestoreTask
+    ) -> tuple[RestoreBackup, str, Index, BackupReader]:
+        """Open the backup, and return the request with its project, and the new VM's free name."""
         request, changes = arguments.request, arguments.changes
-        if request.live:
-            await self._live.prepare(arguments.id, request)
         repository, index = await self._library.open(task, request.target)
         # A copy overwrites nothing, and the result says whose backup it is.
         backup = self._library.choose(
@@ -156,6 +178,13 @@ class BackupRestores:
             request = _in_owning_project(request, backup, reader.manifest.vm.name)
         name = _new_name(request, (changes or reader.manifest.vm).name)
         await self._check_name_free(name)
+        return request, name, index, reader
+
+    async def _run_restore(self, task: TaskContext, arguments: RestoreTask) -> None:
+        request, changes = arguments.request, arguments.changes
+        if request.live:
+            await self._live.prepare(arguments.id, request)
+        request, name, index, reader = await self._choose(task, arguments)
         pool = self._imports.pool_choice(task, arguments.id, request.pool)
         if request.live:
             await self._live.defer_disks(task, arguments.id, name, request, reader)

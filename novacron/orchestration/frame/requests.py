@@ -272,6 +272,20 @@ class DeleteVm(OfVm):
     trash: bool = Field(False, description="Keep its disks and snapshots in the trash.")
 
 
+class ReplaceVm(CreateVm, OfVm):
+    """The spec of a VM that is to be created once another has been deleted, even if it runs."""
+
+    trash: bool = Field(False, description="The old VM's disks and snapshots go to the trash.")
+    on: str | None = Field(
+        None, min_length=1, max_length=255, description="The new VM's node. Null: the best one."
+    )
+
+    def new_vm(self) -> CreateVm:
+        given = self.model_fields_set & CreateVm.model_fields.keys()
+        fields = {name: getattr(self, name) for name in CreateVm.model_fields}
+        return CreateVm.model_construct(given, **fields)
+
+
 class RestartVm(OfVm):
     force: bool = Field(False, description="Restart without shutting the guest down.")
 

@@ -28,8 +28,8 @@ from novacron.orchestration.host.failover_checks import (
 )
 from novacron.orchestration.host.guest_capacity import GuestCapacity
 from novacron.orchestration.host.guest_networks import Availability, networks_of
-from novacron.orchestration.host.hooks import Hooks
-from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.hooks import Hooks, Replaced
+from novacron.orchestration.host.inventory import Inventory, check_keeps_disks
 from novacron.orchestration.host.mixed_releases import MixedReleases
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.host.ports import check_ports
@@ -50,7 +50,7 @@ from novacron.vm.qemu.address_space import check_bootable
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import check_machine_type
-from novacron.vm.spec import Image, Vm
+from novacron.vm.spec import NO_VM_ID, Image, Vm
 from novacron.vm.storage.allocation import require_room
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import SPEC_VERSION, check_receiver
@@ -99,6 +99,7 @@ class _AdmissionRequest(Record):
     before: Vm | None
     usable_pools: Collection[str] = ()
     shared_images: Sequence[Image] = ()
+    replaced: Replaced | None = None
 
     @property
     def error_summary(self) -> str:
@@ -136,7 +137,7 @@ class VmAdmission:
         self._hooks = hooks
         self.names = VmNameGuard(inventory, hooks)
         self.capacity = GuestCapacity(settings)
-        self._starting: dict[str, Vm] = {}
+        self._starting: list[Vm] = []
 
     async def admit(
         self,
@@ -149,6 +150,7 @@ class VmAdmission:
         trial: bool = False,
         usable_pools: Collection[str] = (),
         shared_images: Sequence[Image] = (),
+        replaced: Replaced | None = None,
     ) -> None:
         """Raise VmError unless this node can accept *vm* as the operation would leave it.
 
@@ -156,16 +158,20 @@ class VmAdmission:
         migrated memory. *before*: for an edit, the current VM. *trial*: it is in no project.
         *usable_pools*: those that have just passed for another VM of the same operation.
         *shared_images*: those that the operation will add to the inventory.
+        *replaced*: the VM whose name, room, quota and ports count as free.
         """
         runs = runs or purpose is Purpose.START
         request = _AdmissionRequest(
-            vm, purpose, runs, saved_memory, before, usable_pools, shared_images
+            vm, purpose, runs, saved_memory, before, usable_pools, shared_images, replaced
         )
         if purpose is Purpose.START:
             await self._hooks.check_primary_site(vm)
+        if purpose in (Purpose.EDIT, Purpose.RESTORE) and (now := self._inventory.vms.get(vm.id)):
+            # The inventory would refuse only once the guest has been stopped.
+            check_keeps_disks(now, vm, f"{purpose.value} {vm.name}")
         if purpose in _CHARGED and not trial:
             await self.projects.check_images(vm, before, request.error_summary)
-            await self.projects.check(vm, request.error_summary)
+            await self.projects.check(vm, request.error_summary, replaced=replaced)
         for _, check in self._ordered_checks():
             await check(request)
 
@@ -194,7 +200,7 @@ class VmAdmission:
         await self._check_spec_version(request)
         await self._check_placement_rules(request)
         await self._check_pools_usable(request)
-        _validate_spec(vm)
+        validate_spec(vm)
         await self.projects.check_images(vm, trashed, request.error_summary)
         await self.projects.check(vm, request.error_summary, trashed)
 
@@ -248,11 +254,11 @@ class VmAdmission:
     @contextlib.contextmanager
     def reserving(self, vm: Vm) -> Iterator[None]:
         """Reserve capacity for a VM that starts or grows; enter with no await after the check."""
-        self._starting[vm.id] = vm
+        self._starting.append(vm)
         try:
             yield
         finally:
-            del self._starting[vm.id]
+            self._starting.remove(vm)
 
     def check_host(self, vm: Vm) -> None:
         """Raise VmError if this host could not run *vm* even with no other VMs."""
@@ -262,10 +268,10 @@ class VmAdmission:
         self.networks.check_now(vm, f"cannot run {vm.name}", arriving=True)
         self.capacity.check_size(vm)
 
-    def check_new(self, name: str) -> None:
+    def check_new(self, name: str, except_id: str = NO_VM_ID) -> None:
         """Raise VmConflictError if the node is cordoned or the VM name is taken."""
         self.cordon.check(name)
-        self._inventory.check_name(name)
+        self._inventory.check_name(name, except_id)
 
     def _ordered_checks(
         self,
@@ -360,14 +366,16 @@ class VmAdmission:
             if writes:
                 await self._pools.require_space(pool, 0, request.vm.name)
         if request.purpose in (Purpose.CREATE, Purpose.CLONE):
-            await require_room(self._pools, request.vm.disks, request.vm.name)
+            old = request.replaced
+            freed = old.vm.disks if old and not old.to_trash else ()
+            await require_room(self._pools, request.vm.disks, request.vm.name, freed)
 
     async def _check_device_support(self, request: _AdmissionRequest) -> None:
         vm = request.vm
         if not (request.adds_vm or request.runs):
             return
         if request.adds_vm:
-            _validate_spec(vm)
+            validate_spec(vm)
         with contextlib.nullcontext() if request.purpose in _NEW else _advising_on_bridges(vm):
             check_host(vm, self._settings.bridges)
 
@@ -485,7 +493,7 @@ class VmAdmission:
 
     def holders(self) -> Iterable[Vm]:
         """Return the VMs that have capacity, or have reserved it to start or to grow."""
-        return ({vm.id: vm for vm in self._hooks.running_vms()} | self._starting).values()
+        return {vm.id: vm for vm in (*self._hooks.running_vms(), *self._starting)}.values()
 
     def view(self, running: Sequence[Vm]) -> responses.Commitment:
         cordon = self.cordon.active
@@ -502,7 +510,7 @@ class VmAdmission:
         }
 
 
-def _validate_spec(vm: Vm) -> None:
+def validate_spec(vm: Vm) -> None:
     """Raise VmInvalidError if no host could run *vm*."""
     validate_devices(vm)
     if any(disk.kind == "seed" for disk in vm.disks):

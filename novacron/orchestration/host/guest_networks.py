@@ -48,8 +48,13 @@ class Reservations:
         """Return the names, by id, of the VMs that a firewall rule can mean now."""
         return await (await self._hook.use()).peer_names()
 
-    async def check_request(self, request: CreateVm) -> None:
-        await (await self._hook.use()).check_request(request)
+    async def check_request(self, request: CreateVm, id: VmId) -> None:
+        await (await self._hook.use()).check_request(request, id)
+
+    async def check_free(self, vm: Vm, fixed_macs: Collection[str] = ()) -> None:
+        """Raise what :meth:`creating` or :meth:`editing` would, and reserve nothing."""
+        if networks_of(vm) or fixed_macs:
+            await (await self._hook.use()).check_free(vm, fixed_macs)
 
     def has_private_network(self, request: CreateVm) -> bool:
         """Call after :meth:`with_default_network`."""

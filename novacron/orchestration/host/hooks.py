@@ -202,6 +202,13 @@ class PeerRelease(Record):
     has_reported: bool = True
 
 
+class Replaced(Record):
+    """In a dry run, a local VM that is deleted first. The new VM is checked under its id."""
+
+    vm: Vm
+    to_trash: bool
+
+
 class NicClaims(Protocol):
     """Keeps the MACs, addresses and published ports of NICs unique in the cluster."""
 
@@ -211,7 +218,9 @@ class NicClaims(Protocol):
 
     async def peer_names(self) -> Mapping[VmId, str]: ...
 
-    async def check_request(self, request: CreateVm) -> None: ...
+    async def check_request(self, request: CreateVm, id: VmId) -> None: ...
+
+    async def check_free(self, vm: Vm, fixed_macs: Collection[str]) -> None: ...
 
     def has_private_network(self, request: CreateVm) -> bool: ...
 
@@ -248,6 +257,8 @@ class ProjectRules(Protocol):
     """Documented in :class:`novacron.orchestration.host.projects.ProjectGuard`."""
 
     async def check_vm(self, vm: Vm, what: str, trashed: Vm | None) -> None: ...
+
+    async def check_replacement(self, vm: Vm, what: str, replaced: Replaced) -> None: ...
 
     async def check_move(self, vm: Vm, what: str) -> None: ...
 
@@ -296,6 +307,14 @@ class HeldSiteCopy(Record):
     name: str
     site: str
     pool: str
+
+
+class SiteVm(Record):
+    """A VM that another site runs, and that may come here."""
+
+    id: VmId
+    name: str
+    site: str
 
 
 class ReplicationRounds(Protocol):
@@ -432,10 +451,11 @@ class Hooks:
         self.live_imports: Hook[LiveImports] = Hook()
         # failover
         self.takeovers: Hook[Takeover] = Hook()
-        # site_protection: the first takes a node's id, the second a project's name
+        # site_protection: they take a node's id, a VM's name and a project's name
         self.site_copies_on: FunctionHook[[str], Sequence[HeldSiteCopy]] = FunctionHook(
             lambda node: ()
         )
+        self.site_vms_named: FunctionHook[[str], Sequence[SiteVm]] = FunctionHook(lambda name: ())
         self.site_uses_of: FunctionHook[[str], Mapping[str, set[str]]] = FunctionHook(
             lambda project: {}
         )

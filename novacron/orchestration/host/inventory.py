@@ -89,6 +89,7 @@ class Inventory:
         self._remote_names: Mapping[VmId, str] = {}
         self.past_names: dict[str, int] = {}
         """The names that VMs had here and that look like an id prefix, as :func:`name_bits`."""
+        self._remote_ids_by_name: dict[str, list[VmId]] | None = None
 
     async def open(self) -> None:
         """Load the VM and image records from the database into memory."""
@@ -210,6 +211,7 @@ class Inventory:
         store: Store | None = None,
         *,
         must_be_shared: bool = False,
+        is_rollback: bool = False,
     ) -> Vm:
         """Atomically apply *change* to the VM's current record and save the result.
 
@@ -217,12 +219,15 @@ class Inventory:
         the inventory. A task that changes disks or snapshots passes that of ``task.committing``, so
         that it succeeds only after other nodes can see the change.
 
-        Raises VmNotFoundError if the VM was deleted, and VmConflictError if its new name is taken.
+        Raises VmNotFoundError if the VM was deleted, and VmConflictError if its new name is taken
+        or if it is protected and would lose a disk, other than by a rollback.
         With *must_be_shared*, raises VmUnavailableError if only this node has the saved change.
         """
         async with self._writing:
             before = self.get(id)
             vm = change(before)
+            if not is_rollback:
+                check_keeps_disks(before, vm, f"change {before.name}")
             if (vm.disks, vm.nics) != (before.disks, before.nics) and _has_limits(before):
                 vm = remembering_removed(before, vm)
             vm = await self._save_vm_and_referrers(vm, store or self._records.apply)
@@ -312,11 +317,31 @@ class Inventory:
 
     def with_current_names(self, vm: Vm) -> Vm:
         """Return *vm* with its references to other VMs resolved to their current names."""
-        return with_current_names(vm, self._names() if _refers_to_other_vms(vm) else {})
+        return with_current_names(vm, self._names_for(vm))
+
+    def _names_for(self, vm: Vm) -> dict[VmId, str]:
+        """Return that part of :meth:`_names` which the references of *vm* can mean."""
+        references = (*vm.after, *vm.near, *vm.away_from)
+        names = [in_project(project_of(vm.name), name).lower() for name in references]
+        ids = [other.id for name in names for other in self.vms_named(name)]
+        ids += [id for name in names for id in self._remote_ids().get(name, ())]
+        return {
+            id: name
+            for id in (*ids, *vm.related_ids.values())
+            if (name := self._vms[id].name if id in self._vms else self._remote_names.get(id))
+        }
+
+    def _remote_ids(self) -> Mapping[str, list[VmId]]:
+        if self._remote_ids_by_name is None:
+            self._remote_ids_by_name = {}
+            for id, name in self._remote_names.items():
+                self._remote_ids_by_name.setdefault(name.lower(), []).append(id)
+        return self._remote_ids_by_name
 
     async def refresh_references(self, remote_names: Mapping[VmId, str]) -> None:
         """Update references to renamed VMs. *remote_names*: other nodes' VM names, by id."""
-        self._remote_names = remote_names
+        if remote_names is not self._remote_names:
+            self._remote_names, self._remote_ids_by_name = remote_names, None
         if not self.related:
             return
         async with self._writing:
@@ -382,6 +407,22 @@ class Inventory:
         image = self._images.pop(id, None)
         if image is not None:
             self._on_change("image", id, image.name, stored=False)
+
+
+def protected_error(vm: Vm, action: str, consequence: str = "") -> VmConflictError:
+    return VmConflictError(
+        f"cannot {action}",
+        why=f"{vm.name} is protected{consequence}",
+        remedy=f"remove the protection first: novacron vm edit {vm.name} --no-protect",
+    )
+
+
+def check_keeps_disks(before: Vm, after: Vm, action: str) -> None:
+    """Raise VmConflictError if *before* is protected, and has a disk that *after* lacks."""
+    kept = {disk.id for disk in after.disks}
+    for disk in before.disks if before.protect else ():
+        if disk.kind == "disk" and disk.id not in kept:
+            raise protected_error(before, action, f", and would lose disk {disk.name}")
 
 
 def _has_limits(vm: Vm) -> bool:

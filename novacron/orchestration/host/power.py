@@ -21,7 +21,7 @@ from novacron.orchestration.host.guest_networks import Ports
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.locks import MissingLocks, locked_volume
 from novacron.orchestration.host.owed_starts import OwedStarts
-from novacron.orchestration.host.ports import check_forwarding
+from novacron.orchestration.host.ports import check_forwarding, check_ports
 from novacron.orchestration.host.run_state import Phase, RunState
 from novacron.orchestration.host.run_table import RunTable
 from novacron.orchestration.host.shutdown_hold import HOLD_REASON, ShutdownHold
@@ -72,6 +72,7 @@ class VmPower:
         self.owed_starts = owed_starts
         self.fence = Fence(context.hooks)
         self._live_restores = context.hooks.live_restores
+        self._check_primary_site = context.hooks.check_primary_site
         self.live_imports = context.hooks.live_imports
         self._inventory = inventory
         self._hypervisor = hypervisor
@@ -232,6 +233,28 @@ class VmPower:
             await self._inventory.update(vm.id, restart_needed=False)
         return guest
 
+    async def check_start(self, vm: Vm) -> None:
+        """Raise what :meth:`start` would refuse *vm* with, once its present guest has stopped."""
+        await self.check_may_launch(vm)
+        await self._admission.admit(vm, Purpose.START)
+
+    async def check_may_launch(self, vm: Vm) -> None:
+        """Like :meth:`check_start`, for a caller whose own admission has checked that *vm* fits."""
+        self._check_not_held(vm)
+        # With late writes, confirming a start would already shut them out, which can take hours.
+        await self.fence.confirm_owner(vm.id, starting=not vm.has_late_writes)
+        await self._check_primary_site(vm)
+        await self.fence.deadline_for_start(vm.id, vm.name)
+        if vm.published_ports() and self.state(vm.id).running_guest is not None:
+            # Admission takes the ports of a running VM's spec for its own, even if they are new.
+            await check_ports(
+                vm, self.running(), vm.with_hardware(await self._hypervisor.hardware(vm))
+            )
+
+    def _check_not_held(self, vm: Vm) -> None:
+        check_not_handed_over(vm)
+        self.hold.check_start(vm.name)
+
     async def _confirm_owner(self, vm: Vm) -> tuple[Vm, Vm | None]:
         """Confirm that this node owns *vm*, and re-enable its image locks after a fail-over.
 
@@ -304,8 +327,7 @@ class VmPower:
         await self.check_no_qemu(vm)
         if self.state(vm.id).is_launching:
             raise VmConflictError(f"{vm.name} is already being started")
-        check_not_handed_over(vm)
-        self.hold.check_start(vm.name)
+        self._check_not_held(vm)
         with self._states.during(vm.id, run_state.begin_launch, run_state.end_launch):
             yield
 

@@ -6,7 +6,13 @@ import contextlib
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
-from novacron.orchestration.host.hooks import Hooks, ProjectRules, UploadKind, UploadProgress
+from novacron.orchestration.host.hooks import (
+    Hooks,
+    ProjectRules,
+    Replaced,
+    UploadKind,
+    UploadProgress,
+)
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Image, Vm
@@ -30,10 +36,15 @@ class ProjectGuard:
     async def applies_to(self, name: str) -> bool:
         return await self._rules_for(name) is not None
 
-    async def check(self, vm: Vm, what: str, trashed: Vm | None = None) -> None:
+    async def check(
+        self, vm: Vm, what: str, trashed: Vm | None = None, *, replaced: Replaced | None = None
+    ) -> None:
         """Check what *vm* adds to its record on this node, or to the *trashed* VM that it revives."""
         if rules := await self._rules_for(vm.name, *(nic.network or "" for nic in vm.nics)):
-            await rules.check_vm(vm, what, trashed)
+            if replaced is None:
+                await rules.check_vm(vm, what, trashed)
+            else:
+                await rules.check_replacement(vm, what, replaced)
 
     async def check_images(self, vm: Vm, original: Vm | None, what: str) -> None:
         """Check the images that *vm* brings along, if its *original* is in another project."""

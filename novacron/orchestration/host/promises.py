@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from novacron.vm.spec import Vm
 
 
+Removal = Literal["destroys", "trashes", "keeps"]
+
+
 class Promise(Record):
     """Something that was asked for a VM. It holds unless it has a *why*."""
 
@@ -87,13 +90,19 @@ class Change(Record):
 
     vms: Mapping[VmId, PlacedVm | None] = {}
     """None if the VM is deleted, or leaves the cluster."""
+    edited: Sequence[Vm] = ()
+    """Short for *vms* that are on this node afterwards. A scene's change has them in *vms*."""
+    successors: Mapping[VmId, VmId] = {}
+    """The new VM that replaces a deleted one. A promise that both have neither ends nor begins."""
+    new_names: Collection[str] = ()
+    """The names of new VMs that *vms* lacks, because their node has yet to be chosen."""
     records: Sequence[RecordChange] = ()
     removed_pools: Collection[str] = ()
     removed_nodes: Collection[str] = ()
     """By id."""
     concerns: Collection[VmId] = ()
     """The VMs that rely on those records, pools and nodes. Those that name *vms* are found."""
-    removal: Literal["destroys", "trashes", "keeps"] = "destroys"
+    removal: Removal = "destroys"
     """What happens to the VMs, disks and snapshots that *vms* lacks. keeps: they move elsewhere."""
     losses: Sequence[Loss] = ()
     endings: Sequence[Ending] = ()
@@ -106,6 +115,9 @@ class Change(Record):
     unknown: Sequence[str] = ()
     check: Callable[[], Awaitable[object]] | None = None
     """Raises what the operation would refuse with, by the same code. Only a dry run calls it."""
+    refine: Callable[[], Awaitable[Change | responses.Plan]] | None = None
+    """Like *check*, and after it. It returns what only a peer, pool or target can tell: the whole
+    change, or the plan of the node that would make it."""
 
 
 class FailoverOutcome(Record):

@@ -10,6 +10,8 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.power import check_not_handed_over
+from novacron.orchestration.host.promises import Change, PlacedVm
+from novacron.orchestration.host.unfinished_disks import check_may_run
 from novacron.orchestration.migration import promises
 from novacron.orchestration.migration.bitmaps import BitmapTransfer
 from novacron.orchestration.migration.disk_copies import DiskCopies
@@ -83,6 +85,33 @@ class MigrationSource:
         site: SiteTarget | None = None,
     ) -> Task:
         """Validate a migration request and queue its task. A refusal changes nothing."""
+        arguments, name = await self._checked(params, drained=drained, site=site)
+        return await self._tasks.enqueue(arguments, name, caller=caller, holds=[arguments.id])
+
+    def describe(self, params: MigrateVm, node: Node | None) -> Change:
+        """*node* is the destination, unless the request gives an address that has to be dialled."""
+        vm = self._inventory.get(params.vm)
+        restarts = params.offline and self._power.state(vm.id).has_qemu
+        change = Change(power={vm.id: "restarts"} if restarts else {})
+
+        async def with_destination() -> Change:
+            arguments, _ = await self._checked(params, drained=False, site=None)
+            check_may_run(Migrate, vm)
+            return change._replace(vms={vm.id: PlacedVm(vm, arguments.node, arguments.node_name)})
+
+        if node is None:
+            unknown = (
+                f"what {vm.name} loses at {params.to} is not known, as no known node has that name"
+            )
+            return change._replace(unknown=[unknown], refine=with_destination)
+        return change._replace(
+            vms={vm.id: PlacedVm(vm, node.id, node.name)}, refine=with_destination
+        )
+
+    async def _checked(
+        self, params: MigrateVm, *, drained: bool, site: SiteTarget | None
+    ) -> tuple[Migrate, str]:
+        """Return the arguments of the migration's task, and the VM's name."""
         requested_at = clock.wall()
         check_not_handed_over(self._inventory.get(params.vm))
         route = self.routes.to(site)
@@ -112,7 +141,7 @@ class MigrationSource:
             promise=promise,
             site=site,
         )
-        return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
+        return arguments, vm.name
 
     async def _check_migration_possible(
         self, route: Route, vm: Vm, node: Node, *, offline: bool

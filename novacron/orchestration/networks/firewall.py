@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -12,6 +12,7 @@ from novacron.orchestration.frame.requests import OfVm
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.networks.checkpoints import needs_checkpoints
 from novacron.orchestration.networks.effective_firewall import Directory
 from novacron.orchestration.networks.firewall_peers import name_peers
@@ -56,6 +57,8 @@ SHARE_SECONDS: Final = 3.0
 """How long a change waits for the cluster's record of the VM, from which the gateways read it."""
 POLL_SECONDS: Final = 0.02
 
+_Edit = Callable[[Firewall, Vm], Firewall]
+
 
 class Firewalls:
     """The operations on the firewalls of this node's VMs. Each returns the firewall."""
@@ -94,11 +97,18 @@ class Firewalls:
 
     async def add_rule(self, request: AddFirewallRule) -> responses.VmFirewall:
         """Add a rule, unless the VM already has it. Raises VmError."""
+        rule, edit = await self._adding(request)
+        return await self._change(request, edit) | {"rule_id": rule_id(rule)}
+
+    async def plan_add_rule(self, request: AddFirewallRule) -> Change:
+        _, edit = await self._adding(request)
+        return self._plan(request, edit)
+
+    async def _adding(self, request: AddFirewallRule) -> tuple[FirewallRule, _Edit]:
         vm = self._inventory.get(request.vm)
         _check_has_filtered_nic(vm)
         rule = await self._build_rule(vm, request)
-        changed = await self._change(request, lambda now, _: with_rule(now, rule, request.position))
-        return changed | {"rule_id": rule_id(rule)}
+        return rule, lambda now, _: with_rule(now, rule, request.position)
 
     async def _build_rule(self, vm: Vm, request: NewFirewallRule) -> FirewallRule:
         protocol, ports = parse_traffic(request.traffic)
@@ -113,19 +123,10 @@ class Firewalls:
 
     async def remove_rule(self, request: RemoveFirewallRule) -> responses.VmFirewall:
         """Remove a rule. The policy stays, so that removing the last allow opens nothing."""
+        return await self._change(request, partial(_without_number, request.rule))
 
-        def remove(firewall: Firewall, vm: Vm) -> Firewall:
-            last = len(firewall.rules) + len(open_ports(firewall, vm.nics))
-            if request.rule > last:
-                raise VmNotFoundError(
-                    f"{vm.name} has no firewall rule {request.rule}",
-                    why=f"the last rule is number {last}" if last else "it has no rules",
-                    remedy=f"list them: novacron vm firewall {vm.name}",
-                    missing="firewall_rule",
-                )
-            return without_rule(firewall, vm.nics, request.rule)
-
-        return await self._change(request, remove)
+    def plan_remove_rule(self, request: RemoveFirewallRule) -> Change:
+        return self._plan(request, partial(_without_number, request.rule))
 
     async def read_rule(
         self, request: OfFirewallRule, shows_vm: Callable[[str], bool]
@@ -138,20 +139,19 @@ class Firewalls:
 
     async def remove_rule_by_id(self, request: OfFirewallRule) -> responses.VmFirewall:
         """Like :meth:`remove_rule`, for all the rules that have an id."""
+        return await self._change(request, partial(_without_id, request.rule_id))
 
-        def remove(firewall: Firewall, vm: Vm) -> Firewall:
-            rules = enumerate(firewall.rules, 1)
-            numbers = [number for number, one in rules if rule_id(one) == request.rule_id.lower()]
-            if not numbers:
-                raise _no_rule_error(vm.name, request.rule_id)
-            for number in reversed(numbers):
-                firewall = without_rule(firewall, vm.nics, number)
-            return firewall
-
-        return await self._change(request, remove)
+    def plan_remove_rule_by_id(self, request: OfFirewallRule) -> Change:
+        return self._plan(request, partial(_without_id, request.rule_id))
 
     async def edit(self, request: EditFirewall) -> responses.VmFirewall:
         """Set the policies and rules, after removing everything if asked to. Raises VmError."""
+        return await self._change(request, await self._editing(request))
+
+    async def plan_edit(self, request: EditFirewall) -> Change:
+        return self._plan(request, await self._editing(request))
+
+    async def _editing(self, request: EditFirewall) -> _Edit:
         policies = request.model_dump(include={"inbound", "outbound"}, exclude_none=True)
         vm = self._inventory.get(request.vm)
         if request.rules or "deny" in policies.values():
@@ -166,17 +166,13 @@ class Firewalls:
             firewall = (Firewall() if request.reset else firewall).model_copy(update=changes)
             return firewall if request.rules is None else with_rules(firewall, rules)
 
-        return await self._change(request, edited)
+        return edited
 
-    async def _change(
-        self, request: OfVm, change: Callable[[Firewall, Vm], Firewall]
-    ) -> responses.VmFirewall:
-        def with_firewall(vm: Vm) -> Vm:
-            firewall = change(vm.firewall or Firewall(), vm)
-            # None, so that the VM fits older releases again.
-            return vm.model_copy(update={"firewall": None if firewall == Firewall() else firewall})
+    def _plan(self, request: OfVm, edit: _Edit) -> Change:
+        return self._settings.plan(request.vm, partial(_with_firewall, edit))
 
-        vm = await self._settings.change(request.vm, with_firewall)
+    async def _change(self, request: OfVm, edit: _Edit) -> responses.VmFirewall:
+        vm = await self._settings.change(request.vm, partial(_with_firewall, edit))
         with trio.move_on_after(SHARE_SECONDS):
             while self._gateways_lag(vm):  # noqa: ASYNC110
                 await trio.sleep(POLL_SECONDS)
@@ -311,6 +307,33 @@ class Firewalls:
             for firewall in (shared, vm.firewall)
             for nic in vm.nics
         )
+
+
+def _with_firewall(edit: _Edit, vm: Vm) -> Vm:
+    firewall = edit(vm.firewall or Firewall(), vm)
+    # None, so that the VM fits older releases again.
+    return vm.model_copy(update={"firewall": None if firewall == Firewall() else firewall})
+
+
+def _without_number(number: int, firewall: Firewall, vm: Vm) -> Firewall:
+    last = len(firewall.rules) + len(open_ports(firewall, vm.nics))
+    if number > last:
+        raise VmNotFoundError(
+            f"{vm.name} has no firewall rule {number}",
+            why=f"the last rule is number {last}" if last else "it has no rules",
+            remedy=f"list them: novacron vm firewall {vm.name}",
+            missing="firewall_rule",
+        )
+    return without_rule(firewall, vm.nics, number)
+
+
+def _without_id(id: str, firewall: Firewall, vm: Vm) -> Firewall:
+    numbers = [number for number, one in enumerate(firewall.rules, 1) if rule_id(one) == id.lower()]
+    if not numbers:
+        raise _no_rule_error(vm.name, id)
+    for number in reversed(numbers):
+        firewall = without_rule(firewall, vm.nics, number)
+    return firewall
 
 
 def _no_rule_error(vm: str, id: str) -> VmNotFoundError:

@@ -141,6 +141,12 @@ class NicLedger:
             if holder is not None and holder.vm_id != vm.id
         ]
 
+    def check_free(self, record: NicRecord) -> None:
+        """Raise TakenError if another VM has one of the addresses or ports, by the replica."""
+        for key, address in sorted(_claims_of(record)):
+            if rival := self.holder(key, address, record.vm_id):
+                raise _claim_taken_error(record.vm_name, key, address, rival)
+
     def in_force(self, records: Mapping[str, NicRecord] | None = None) -> dict[str, NicRecord]:
         """Return *records*, or all by MAC, without the addresses and ports that others claim.
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Annotated
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any
 
 import trio
 
@@ -16,6 +17,7 @@ from novacron.orchestration.frame.requests import NewNic
 from novacron.orchestration.host import Host, device_limits
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.claim_rules import Use
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.networks.addresses import check_trunk, static_addressing
 from novacron.orchestration.networks.ledger import has_default_route
 from novacron.orchestration.networks.port_settings import PortSettings
@@ -36,6 +38,7 @@ from novacron.vm.live import nic_hot_plug
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.networks.trunks import parse_trunk
 from novacron.vm.qemu import loopback_guard
+from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Nic, Vm
 
 if TYPE_CHECKING:
@@ -136,17 +139,28 @@ class Nics:
     async def add(self, request: AddNic, caller: str, *, by_member: bool = False) -> Task:
         """Queue a task that adds a NIC, hot-plugged if the VM runs. Raises VmError."""
         vm = self._inventory.get(request.vm)
-        fields = request.model_dump(mode="json", include=set(NewNic.model_fields))
-        arguments = AddNicTask(
-            id=vm.id, nic=fields, managed_by=request.managed_by, by_member=by_member
-        )
+        arguments = _add_arguments(vm, request, by_member)
         await self._check_new_nic(vm, request, arguments)
         return await self._enqueue(arguments, vm, caller)
 
-    async def _check_new_nic(self, vm: Vm, request: NewNic, arguments: AddNicTask) -> None:
+    def plan_add(self, request: AddNic, *, by_member: bool) -> Change:
+        """A new NIC ends nothing, and only the cluster state can tell whether it is valid."""
+        vm = self._inventory.get(request.vm)
+
+        async def with_nic() -> Change:
+            after = await self._check_new_nic(vm, request, _add_arguments(vm, request, by_member))
+            await self._reservations.check_free(
+                after, [request.network.lower()] if request.mac else ()
+            )
+            return Change(edited=[after])
+
+        return Change(refine=with_nic)
+
+    async def _check_new_nic(self, vm: Vm, request: NewNic, arguments: AddNicTask) -> Vm:
         draft = _under_limits(await self._reservations.draft_nic(vm, request), vm, arguments)
         after = _with_new_nic(vm, draft, arguments.managed_by)
         await self._admission.admit(after, Purpose.EDIT, before=vm)
+        return after
 
     async def _run_add_task(self, context: TaskContext, arguments: AddNicTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
@@ -195,21 +209,23 @@ class Nics:
         _check_no_published_ports(vm, nic)
         return await self._enqueue(RemoveNicTask(id=vm.id, nic=nic), vm, caller)
 
+    def plan_remove(self, request: OfNic) -> Change:
+        vm = self._inventory.get(request.vm)
+        nic = find_nic(vm, request.nic)
+
+        async def check() -> None:
+            _check_removable(vm, nic, self._power.state(vm.id).running_guest)
+
+        return Change(edited=[self._without_nic(vm, nic)], check=check)
+
     async def _run_remove_task(self, context: TaskContext, arguments: RemoveNicTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
         vm = self._inventory.get(arguments.id)
         # It is gone if the task was interrupted just before its end.
         nic = next((one for one in vm.nics if one.id == arguments.nic.id), None)
         if nic is not None:
-            _check_no_published_ports(vm, nic)
+            _check_removable(vm, nic, guest)
         if nic is not None and guest is not None:
-            if guest.state == "paused":
-                # QEMU cannot withdraw the request, which the guest would obey once resumed.
-                raise VmConflictError(
-                    f"cannot remove the NIC {nic.mac} of {vm.name}",
-                    why="the VM is paused, so its guest cannot release the NIC",
-                    remedy=f"resume or stop {vm.name} first",
-                )
             await context.record_undo(UndoUnplugNic(id=vm.id, nic=nic.id))
             context.progress("waiting for the guest to release the NIC")
             await nic_hot_plug.unplug(self._hypervisor, guest, vm, nic)
@@ -258,50 +274,75 @@ class Nics:
 
     async def edit(self, request: EditNic, *, by_member: bool = False) -> responses.Vm:
         """Change a NIC's filter at once, and return the VM's details. Raises VmError."""
-        changes = request.model_dump(include={"anti_spoofing"}, exclude_none=True)
-        limits = request.model_dump(include=set(device_limits.NIC_LIMITS), exclude_none=True)
-        if request.trunk is not None:
-            changes["trunk"] = parse_trunk(request.trunk)
-            if name := find_nic(self._inventory.get(request.vm), request.nic).network:
-                with contextlib.suppress(VmNotFoundError):  # The trunk can still be removed.
-                    await self._reservations.find_network(name, latest=bool(request.trunk))
-
-        def with_changed_nic(vm: Vm) -> Vm:
-            nic = find_nic(vm, request.nic)
-            what = f"cannot change the NIC {nic.mac} of {vm.name}"
-            if not driver_of(nic).managed:
-                raise VmInvalidError(
-                    what,
-                    why="only a NIC in a guest network has anti-spoofing, a rate limit and a trunk",
-                    remedy=f"add one: novacron vm nic add {vm.name} --network NAME",
-                )
-            changed = device_limits.with_limits(nic, limits, what, by_member=by_member)
-            changed = changed.model_copy(update=changes)
-            vm = vm if by_member else device_limits.forgetting_removed(vm, limits)
-            if changed.trunk:
-                check_trunk(changed, self._topology.find(nic.network or ""), what, nic.trunk)
-            return _with_nics(vm, (changed if one is nic else one for one in vm.nics))
-
-        if request.anti_spoofing is False:
-            edited = with_changed_nic(self._inventory.get(request.vm))
-            await self._admission.projects.check(edited, f"cannot change {edited.name}")
+        await self._admit_edit(request, by_member)
         if request.ips is None and request.mac is None:
-            return await self._view((await self._settings.change(request.vm, with_changed_nic)).id)
-        await self._claims.wait_turn(Use.EDIT, self._inventory.get(request.vm).id)
-        before = self._inventory.get(request.vm)
-        old = find_nic(before, request.nic)
-        self._check_readdressable(before, old)
+            change = partial(self._with_settings, request, by_member)
+            return await self._view((await self._settings.change(request.vm, change)).id)
+        before, old = await self._find_readdressable(request)
         async with self._reservations.readdressing(before, old, request.ips, request.mac) as new:
-
-            def with_new_addresses(vm: Vm) -> Vm:
-                self._check_readdressable(vm, old)
-                vm = with_changed_nic(vm) if changes or limits else vm
-                limited = device_limits.with_limits_of(find_nic(vm, old.mac), new)
-                changed = limited.model_copy(update=changes)
-                return _with_nics(vm, (changed if one.id == old.id else one for one in vm.nics))
-
-            await self._settings.change(before.id, with_new_addresses)
+            change = partial(self._with_addresses, request, by_member, old, new)
+            await self._settings.change(before.id, change)
         return await self._view(before.id)
+
+    def plan_edit(self, request: EditNic, *, by_member: bool) -> Change:
+        """It ends nothing, and only the cluster state can tell whether a trunk or address is valid."""
+
+        async def with_changed_nic() -> Change:
+            await self._admit_edit(request, by_member)
+            change = partial(self._with_settings, request, by_member)
+            if request.ips is not None or request.mac is not None:
+                before, old = await self._find_readdressable(request)
+                new = await self._reservations.draft_addresses(
+                    before, old, request.ips, request.mac
+                )
+                change = partial(self._with_addresses, request, by_member, old, new)
+                await self._reservations.check_free(change(before), [new.network or new.kind])
+            await self._settings.check(request.vm, change)
+            return self._settings.plan(request.vm, change)
+
+        return Change(refine=with_changed_nic)
+
+    async def _admit_edit(self, request: EditNic, by_member: bool) -> None:
+        if request.trunk is not None and (
+            name := find_nic(self._inventory.get(request.vm), request.nic).network
+        ):
+            with contextlib.suppress(VmNotFoundError):  # The trunk can still be removed.
+                await self._reservations.find_network(name, latest=bool(request.trunk))
+        if request.anti_spoofing is False:
+            edited = self._with_settings(request, by_member, self._inventory.get(request.vm))
+            await self._admission.projects.check(edited, f"cannot change {edited.name}")
+
+    def _with_settings(self, request: EditNic, by_member: bool, vm: Vm) -> Vm:
+        nic, (changes, limits) = find_nic(vm, request.nic), _changed_settings(request)
+        what = f"cannot change the NIC {nic.mac} of {vm.name}"
+        if not driver_of(nic).managed:
+            raise VmInvalidError(
+                what,
+                why="only a NIC in a guest network has anti-spoofing, a rate limit and a trunk",
+                remedy=f"add one: novacron vm nic add {vm.name} --network NAME",
+            )
+        changed = device_limits.with_limits(nic, limits, what, by_member=by_member)
+        changed = changed.model_copy(update=changes)
+        vm = vm if by_member else device_limits.forgetting_removed(vm, limits)
+        if changed.trunk:
+            check_trunk(changed, self._topology.find(nic.network or ""), what, nic.trunk)
+        return _with_nics(vm, (changed if one is nic else one for one in vm.nics))
+
+    def _with_addresses(self, request: EditNic, by_member: bool, old: Nic, new: Nic, vm: Vm) -> Vm:
+        self._check_readdressable(vm, old)
+        changes, limits = _changed_settings(request)
+        vm = self._with_settings(request, by_member, vm) if changes or limits else vm
+        changed = device_limits.with_limits_of(find_nic(vm, old.mac), new).model_copy(
+            update=changes
+        )
+        return _with_nics(vm, (changed if one.id == old.id else one for one in vm.nics))
+
+    async def _find_readdressable(self, request: EditNic) -> tuple[Vm, Nic]:
+        await self._claims.wait_turn(Use.EDIT, self._inventory.get(request.vm).id)
+        vm = self._inventory.get(request.vm)
+        nic = find_nic(vm, request.nic)
+        self._check_readdressable(vm, nic)
+        return vm, nic
 
     def _check_readdressable(self, vm: Vm, nic: Nic) -> None:
         what = f"cannot change the addresses of the NIC {nic.mac} of {vm.name}"
@@ -372,6 +413,30 @@ def _under_limits(nic: Nic, vm: Vm, arguments: AddNicTask) -> Nic:
 def _result(vm: Vm, nic: Nic, warning: str) -> responses.NicResult:
     result: responses.NicResult = {"id": vm.id, "name": vm.name, "nic": nic_view(nic, vm)}
     return result | {"warning": warning} if warning else result
+
+
+def _add_arguments(vm: Vm, request: AddNic, by_member: bool) -> AddNicTask:
+    fields = request.model_dump(mode="json", include=set(NewNic.model_fields))
+    return AddNicTask(id=vm.id, nic=fields, managed_by=request.managed_by, by_member=by_member)
+
+
+def _changed_settings(request: EditNic) -> tuple[dict[str, Any], dict[str, int]]:
+    """Return the fields of the NIC that *request* sets, other than addresses, and its limits."""
+    changes = request.model_dump(include={"anti_spoofing"}, exclude_none=True)
+    if request.trunk is not None:
+        changes["trunk"] = parse_trunk(request.trunk)
+    return changes, request.model_dump(include=set(device_limits.NIC_LIMITS), exclude_none=True)
+
+
+def _check_removable(vm: Vm, nic: Nic, guest: Guest | None) -> None:
+    _check_no_published_ports(vm, nic)
+    if guest is not None and guest.state == "paused":
+        # QEMU cannot withdraw the request, which the guest would obey once resumed.
+        raise VmConflictError(
+            f"cannot remove the NIC {nic.mac} of {vm.name}",
+            why="the VM is paused, so its guest cannot release the NIC",
+            remedy=f"resume or stop {vm.name} first",
+        )
 
 
 def _check_no_published_ports(vm: Vm, nic: Nic) -> None:

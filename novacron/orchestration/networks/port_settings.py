@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.host.record_size import check_record_growth
 from novacron.tasks import conditions
 from novacron.units import VmId
@@ -39,10 +41,7 @@ class PortSettings:
             check_not_handed_over(vm)
             if self._tasks.busy(vm.id):
                 raise _TaskBegunError
-            changed = change(vm)
-            self._releases.check_change(vm, changed)
-            check_record_growth(f"cannot change {vm.name}", changed, vm)
-            return changed
+            return self._checked(vm, change(vm))
 
         id = self._inventory.get(id).id
         while True:
@@ -62,6 +61,24 @@ class PortSettings:
         await self.share(vm)
         await self._inventory.wait_recoverable(id)
         return vm
+
+    def plan(self, id: VmId, change: Callable[[Vm], Vm]) -> Change:
+        """Describe what :meth:`change` would do."""
+        return Change(
+            edited=[change(self._inventory.get(id))], check=partial(self.check, id, change)
+        )
+
+    async def check(self, id: VmId, change: Callable[[Vm], Vm]) -> None:
+        """Raise what :meth:`change` would refuse with."""
+        await self._claims.wait_turn(Use.EDIT, id)
+        vm = self._inventory.get(id)
+        self._check_no_active_task(vm)
+        self._checked(vm, change(vm))
+
+    def _checked(self, vm: Vm, changed: Vm) -> Vm:
+        self._releases.check_change(vm, changed)
+        check_record_growth(f"cannot change {vm.name}", changed, vm)
+        return changed
 
     def _check_no_active_task(self, vm: Vm) -> None:
         """A migration has already sent the spec, and a rollback would bring the old one back."""

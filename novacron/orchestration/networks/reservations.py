@@ -17,6 +17,7 @@ import trio
 
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Revision
+from novacron.files.stored import new_id
 from novacron.orchestration.frame.requests import CreateVm, NewNic
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.addresses import (
@@ -110,10 +111,38 @@ class NicReservations:
         names = {nic.vm_id: nic.vm_name for nic in self._topology.nics.values()}
         return names | {id: vm.name for id, vm in self._inventory.vms.items()}
 
-    async def check_request(self, request: CreateVm) -> None:
-        """Raise VmError if no node could give a new VM its NICs, before images are fetched."""
+    async def check_request(self, request: CreateVm, id: VmId) -> None:
+        """Raise VmError if no node could give a new VM its NICs, before images are fetched.
+
+        *id* is that of a VM whose addresses and ports count as free, or empty.
+        """
         if request.nics:
-            await self.plan(Vm(name=request.name, memory_bytes=request.memory_bytes), request)
+            vm = Vm(id=id or new_id(), name=request.name, memory_bytes=request.memory_bytes)
+            await self.plan(vm, request)
+
+    async def check_free(self, vm: Vm, fixed_macs: Collection[str]) -> None:
+        """Raise what reserving the NICs of *vm* would, by the replica, and reserve nothing.
+
+        What its record on this node has already is free. *fixed_macs* is as in :meth:`creating`.
+        """
+        had = current.nics if (current := self._inventory.vms.get(vm.id)) else ()
+        for nic in vm.nics:
+            if nic.kind == "user" or nic in had:
+                continue
+            draft = _Draft(nic, (nic.network or nic.kind) in fixed_macs, fixed_addresses=True)
+            if all(old.mac.lower() != nic.mac.lower() for old in had):
+                self._with_free_mac(vm, draft, set())
+            if nic.network is None:
+                continue
+            network = await self.find_network(nic.network)
+            if all(old.network != nic.network for old in had):
+                self._with_free_addresses(vm, draft, network, set())
+            ports = held = next((old.publish for old in had if old.id == nic.id), ())
+            if nic.kind == "private" and nic.publish != held:
+                ports = await checked_ports(vm, nic, network, self._topology, self.listeners, held)
+            self.ledger.check_free(
+                self.ledger.record_of(vm, nic.model_copy(update={"publish": ports}))
+            )
 
     def has_private_network(self, request: CreateVm) -> bool:
         networks = (self._topology.networks.get(one.network.lower()) for one in request.nics)
@@ -174,6 +203,21 @@ class NicReservations:
         self, vm: Vm, old: Nic, ips: Sequence[str] | None, mac: str | None
     ) -> AsyncIterator[Nic]:
         """Reserve other addresses for a NIC while the block saves it; then release the old ones."""
+        new = await self.draft_addresses(vm, old, ips, mac)
+        drafts = [_Draft(new, fixed_mac=True, fixed_addresses=True)] if new.network else []
+        try:
+            async with self._reserving(_with_nic(vm, old, new), drafts) as reserved:
+                new_nic = next(one for one in reserved.nics if one.id == old.id)
+                yield new_nic.model_copy(update={"trunk": old.trunk})
+            if new.mac != old.mac.lower():
+                await self.release(old)
+        finally:
+            await self.publisher.settle([old.mac.lower(), new.mac] if new.network else [])
+
+    async def draft_addresses(
+        self, vm: Vm, old: Nic, ips: Sequence[str] | None, mac: str | None
+    ) -> Nic:
+        """Validate a request for other addresses, and return the NIC with them."""
         had = addresses_of(old)
         others = vm.model_copy(update={"nics": tuple(one for one in vm.nics if one.id != old.id)})
         wanted = NewNic(
@@ -186,16 +230,7 @@ class NicReservations:
         for field in ("ipv4", "ipv6"):
             if getattr(checked, field) or old.kind != "private":
                 changes[field] = getattr(checked, field)
-        new = old.model_copy(update=changes)
-        drafts = [_Draft(new, fixed_mac=True, fixed_addresses=True)] if new.network else []
-        try:
-            async with self._reserving(_with_nic(vm, old, new), drafts) as reserved:
-                new_nic = next(one for one in reserved.nics if one.id == old.id)
-                yield new_nic.model_copy(update={"trunk": old.trunk})
-            if new.mac != old.mac.lower():
-                await self.release(old)
-        finally:
-            await self.publisher.settle([old.mac.lower(), new.mac] if new.network else [])
+        return old.model_copy(update=changes)
 
     async def adopt(self, vm: Vm, *, exactly: bool = False) -> Vm:
         """Reserve those NICs of *vm* that it does not have on this node yet. Call it in a task.

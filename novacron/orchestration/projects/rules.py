@@ -18,7 +18,7 @@ from novacron.orchestration.frame.records.projects import (
     or_default,
 )
 from novacron.orchestration.frame.requests import CreateVm, NewNic
-from novacron.orchestration.host.hooks import UploadKind, UploadProgress
+from novacron.orchestration.host.hooks import Replaced, UploadKind, UploadProgress
 from novacron.orchestration.host.inventory import Inventory, images_of
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.projects.administration import ProjectAdministration
@@ -73,6 +73,16 @@ class ProjectAdmission:
 
     async def check_vm(self, vm: Vm, what: str, trashed: Vm | None) -> None:
         await self._check(*await self._change_to(vm, what, trashed))
+
+    async def check_replacement(self, vm: Vm, what: str, replaced: Replaced) -> None:
+        old, freed = replaced.vm, NOTHING
+        if project_of(old.name) == project_of(vm.name):
+            entries = tuple(snapshot for snapshot in old.snapshots if snapshot.displaced)
+            earlier = use_in_trash(old.model_copy(update={"snapshots": entries}))
+            kept = use_of(old) if replaced.to_trash else earlier
+            freed = use_of(old).beyond(Use(disk_bytes=kept.disk_bytes))
+        claim = Claim("replacement", vm.name, use_of(vm), None, what, freed=freed)
+        await self._check(claim, [*needs_of(vm)])
 
     async def check_move(self, vm: Vm, what: str) -> None:
         known = self._inventory.images

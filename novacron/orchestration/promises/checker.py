@@ -59,7 +59,11 @@ class PromiseChecker:
         self, change: Change | None = None, forecast: Mapping[VmId, FailoverOutcome] | None = None
     ) -> Scene:
         """Return the present, or what *change* would make of it."""
-        return ChangedScene(self._vms, self._cluster, change or Change(), forecast or {})
+        change = change or Change()
+        if change.edited:
+            edited = {vm.id: self._vms.here(vm) for vm in change.edited}
+            change = change._replace(vms={**change.vms, **edited}, edited=())
+        return ChangedScene(self._vms, self._cluster, change, forecast or {})
 
     async def check(self, scene: Scene, vm: PlacedVm, components: Collection[str] = ()) -> Checked:
         """Return what was asked for *vm*, and whether each holds in *scene*."""

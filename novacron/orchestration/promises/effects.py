@@ -9,6 +9,7 @@ from novacron.vm.devices.boot_order import boot_name
 
 if TYPE_CHECKING:
     from novacron import responses
+    from novacron.orchestration.host.hooks import SiteVm
     from novacron.orchestration.host.promises import Change, Ending, Loss, Promise
     from novacron.vm.spec import Disk, Nic, Snapshot, Vm
 
@@ -125,4 +126,16 @@ def of_loss(loss: Loss) -> responses.PlanEffect:
         "kind": loss.kind,
         "subject": loss.subject,
         "text": f"{loss.vm} loses {loss.title} {'to the trash' if loss.to_trash else 'permanently'}",
+    }
+
+
+def of_namesake(vm: SiteVm) -> responses.PlanEffect:
+    return {
+        "vm": vm.name,
+        "vm_id": vm.id,
+        "outcome": "ends",
+        "kind": "namesake",
+        "subject": vm.site,
+        "text": f"{vm.name} at site {vm.site} loses its name here: it cannot be switched or "
+        "promoted to this site while another VM has that name",
     }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -14,6 +14,7 @@ from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
+    from novacron.orchestration.host.hooks import Hooks
     from novacron.orchestration.host.promises import Change, Scene
     from novacron.orchestration.promises.checker import PromiseChecker
     from novacron.orchestration.promises.known_vms import KnownVms
@@ -25,7 +26,8 @@ DRY_RUN_QUORUM_SECONDS: Final = hang_timeout(3.0)
 
 
 class Planner:
-    def __init__(self, vms: KnownVms, checker: PromiseChecker) -> None:
+    def __init__(self, vms: KnownVms, checker: PromiseChecker, hooks: Hooks) -> None:
+        self._hooks = hooks
         self._vms = vms
         self._checker = checker
 
@@ -38,7 +40,9 @@ class Planner:
             seconds = DRY_RUN_QUORUM_SECONDS if is_dry_run else QUORUM_SECONDS
             stale = await self._checker.confirm_current(seconds)
         before, after = self._checker.scene(), self._checker.scene(change)
+        change = after.change
         found = [*map(effects.of_loss, change.losses), *map(effects.of_ending, change.endings)]
+        found += self._on_namesakes(change)
         unknown = dict.fromkeys(filter(None, (*change.unknown, stale)))
         for id in self._concerned(change, before):
             await trio.lowlevel.checkpoint()
@@ -64,12 +68,19 @@ class Planner:
                 # It also keeps those that it avoids from failing over to its node.
                 avoided = (before.related(vm.spec, name) for name in vm.spec.away_from)
                 ids |= dict.fromkeys(one.spec.id for one in avoided if one)
-        return [*ids]
+        return [id for id in ids if id not in change.successors.values()]
+
+    def _on_namesakes(self, change: Change) -> Iterator[responses.PlanEffect]:
+        """Yield the VMs of other sites whose names the change takes here."""
+        for name in {*change.new_names, *(vm.spec.name for vm in change.vms.values() if vm)}:
+            for other in () if self._vms.named(name) else self._hooks.site_vms_named(name):
+                if other.id not in change.vms:
+                    yield effects.of_namesake(other)
 
     async def _effects_on(
         self, id: VmId, before: Scene, after: Scene, unknown: dict[str, None]
     ) -> list[responses.PlanEffect]:
-        old, new = before.vm(id), after.vm(id)
+        old, new = before.vm(id), after.vm(after.change.successors.get(id, id))
         if (vm := old or new) is None:
             return []
         change = after.change
@@ -88,5 +99,6 @@ class Planner:
             promises_after = [p for p in promises_before if effects.remains_without_vm(change, p)]
         found = [*effects.of_promises(vm.spec, promises_before, promises_after)]
         if old is not None:
-            found += effects.of_hardware(change, old.spec, new.spec if new else None)
+            kept = after.vm(id)
+            found += effects.of_hardware(change, old.spec, kept.spec if kept else None)
         return found

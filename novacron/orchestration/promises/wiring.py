@@ -19,7 +19,7 @@ class PromiseServices(FeatureServices):
     def __init__(self, host: Host, context: NodeContext) -> None:
         self.vms = KnownVms(host.inventory, context.cluster, context.own)
         self.checker = PromiseChecker(self.vms, context.cluster, context.hooks.promises)
-        self.planner = Planner(self.vms, self.checker)
+        self.planner = Planner(self.vms, self.checker, context.hooks)
         self.reports = PromiseReports(self.checker, context.peers)
         self.promise_metrics = PromiseMetrics(host, self.checker)
 

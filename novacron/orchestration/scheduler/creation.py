@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, Final, cast
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Annotated, Final, TypeVar, cast
 
-from novacron.errors import NovaCronError, RemoteProtocolError
-from novacron.files.stored import OMITTED_IF_EMPTY, Stored
+from novacron.component import JsonObject
+from novacron.errors import DeniedError, NotFoundError, NovaCronError, RemoteProtocolError
+from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
 from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import validate_spec
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.costs import CostlyTask, task_started
+from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.hooks import Replaced
+from novacron.orchestration.host.promises import Change, PlacedVm
+from novacron.orchestration.host.record_size import check_record_growth
+from novacron.orchestration.nodes.forwarder import error_from_problem
 from novacron.orchestration.nodes.status import HeldImage
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.scheduler.candidates import decision_to_json
@@ -21,6 +28,7 @@ from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedR
 from novacron.orchestration.scheduler.service import Ranking, Scheduler
 from novacron.orchestration.storage.images.fetcher import ImageFetcher, Source, with_references
 from novacron.orchestration.vms.provisioner import CreatePlan, VmProvisioner
+from novacron.placement.hosts import Host as Candidate
 from novacron.security.access.resources import is_member
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
@@ -33,6 +41,7 @@ from novacron.vm.errors import (
     VmCapacityError,
     VmUnresponsiveError,
 )
+from novacron.vm.spec import Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.images.names import is_catalog_name
 from novacron.vm.versions import IDENTITY_SPEC_VERSION
@@ -47,6 +56,10 @@ log = logging.getLogger("novacron.orchestration")
 MAX_CANDIDATES: Final = 5
 """Hosts to try in turn, since their reported capacity may be slightly stale."""
 MAX_LOGGED_HOSTS: Final = 8
+
+T = TypeVar("T")
+_Attempt = Callable[[Candidate | None, ResolvedRequest], Awaitable[T]]
+"""Creates or plans the VM on a host; None is this one. Raises that host's refusal."""
 
 
 class _SourceNode(Stored):
@@ -100,6 +113,7 @@ class VmCreation:
         self._host = host
         self._tasks = host.tasks
         self._peers = context.peers
+        self._reservations = Reservations(context.hooks)
         self._neighbours = nodes.neighbours
         self._forwarder = nodes.forwarder
         self._fetcher = fetcher
@@ -113,48 +127,143 @@ class VmCreation:
         self, request: CreateVm, caller: str, principal: Principal, *, here: bool
     ) -> responses.TaskStarted:
         """Create a VM on the best node, or *here*; return its task. A refusal has no effect."""
+
+        async def create_on(
+            host: Candidate | None, request: ResolvedRequest
+        ) -> responses.TaskStarted:
+            if host is None:
+                return await self._create_here(request, caller, principal)
+            started = await self._forward(host, "vm.create", request, principal)
+            return cast("responses.TaskStarted", started)
+
+        return await self._on_best_host(request, create_on, here=here)
+
+    async def preview(
+        self, request: CreateVm, principal: Principal, *, here: bool
+    ) -> Change | responses.Plan:
+        """Return the VM that :meth:`create` would make here, or the plan of the node that would."""
+
+        async def plan_on(
+            host: Candidate | None, request: ResolvedRequest
+        ) -> Change | responses.Plan:
+            if host is None:
+                return Change(edited=[await self._admit_trial(request, principal, None)])
+            try:
+                plan = await self._forward(host, "plan.vm.create", request, principal)
+            except (DeniedError, NotFoundError):
+                raise
+            except NovaCronError as exc:  # It says nothing of the VM, so no other node is tried.
+                raise VmUnresponsiveError(
+                    f"{host.name} cannot plan the new VM",
+                    why=str(exc),
+                    remedy="see `novacron nodes`",
+                ) from exc
+            if refusal := plan["refusal"]:
+                raise error_from_problem({**refusal, "status": 409, "key": ""})
+            return cast("responses.Plan", plan)
+
+        return await self._on_best_host(request, plan_on, here=here, is_dry_run=True)
+
+    async def preview_replacement(
+        self, request: CreateVm, principal: Principal, replaced: Replaced, node: str | None
+    ) -> tuple[PlacedVm, list[str]]:
+        """Return the VM that :meth:`create` would make after a deletion, and what is unchecked."""
+        own = self._neighbours.own
+
+        async def plan_on(
+            host: Candidate | None, request: ResolvedRequest
+        ) -> tuple[PlacedVm, list[str]]:
+            vm = await self._admit_trial(request, principal, replaced, is_here=host is None)
+            new = vm.model_copy(update={"id": new_id()})
+            if host is None:
+                return PlacedVm(new, own.id, own.name), []
+            why = f"{vm.name} would be created on {host.name}, of which only its last report was checked"
+            return PlacedVm(new, host.id, host.name), [why]
+
+        on = self._neighbours.find(node).id if node else ""
+        return await self._on_best_host(
+            request, plan_on, here=on == own.id, is_dry_run=True, on=on, replaced=replaced
+        )
+
+    async def _admit_trial(
+        self,
+        request: ResolvedRequest,
+        principal: Principal,
+        replaced: Replaced | None,
+        *,
+        is_here: bool = True,
+    ) -> Vm:
+        by_member = is_member(principal.resources)
+        plan = await self._planner.preview(
+            request, by_member=by_member, replaced=replaced, is_here=is_here
+        )
+        vm = plan.vm
+        if is_here:
+            await self._provisioner.admit(plan, replaced)
+        else:
+            validate_spec(vm)
+            check_record_growth(f"cannot create {vm.name}", vm, None)
+            await self._host.admission.projects.check(
+                vm, f"cannot create {vm.name}", replaced=replaced
+            )
+        await self._reservations.check_free(vm, plan.fixed_macs)
+        return vm.model_copy(update={"wanted": "running"}) if plan.start else vm
+
+    async def _on_best_host(
+        self,
+        request: CreateVm,
+        attempt: _Attempt[T],
+        *,
+        here: bool,
+        is_dry_run: bool = False,
+        on: str = "",
+        replaced: Replaced | None = None,
+    ) -> T:
+        """Return the result of *attempt* on the best host that accepts the VM."""
         if here or not self._peers.all_nodes():
-            resolved = await self._resolver.for_this_node(request, is_placed=here)
-            return await self._create_here(resolved, caller, principal)
+            resolved = await self._resolver.for_this_node(
+                request, is_placed=here, replaced=replaced
+            )
+            return await attempt(None, resolved)
         refusals: dict[str, NovaCronError] = {}
-        ranking = await self._scheduler.rank_by_reports(request)
-        if ranking and (started := await self._try_hosts(ranking, 1, caller, principal, refusals)):
-            return started
-        ranking = await self._scheduler.rank_all(request)
-        if started := await self._try_hosts(ranking, MAX_CANDIDATES, caller, principal, refusals):
-            return started
+        if not is_dry_run and (ranking := await self._scheduler.rank_by_reports(request)):
+            self._log_placement_decision(request.name, ranking.decision)
+            if result := await self._try_hosts(ranking, 1, attempt, refusals):
+                return result
+        ranking = await self._scheduler.rank_all(request, on=on, replaced=replaced)
+        if not is_dry_run:
+            self._log_placement_decision(request.name, ranking.decision)
+        if result := await self._try_hosts(ranking, MAX_CANDIDATES, attempt, refusals):
+            return result
         first_refusal = next(iter(refusals.values()), None)
         raise first_refusal or self._no_capacity_error(request.name, ranking.decision)
 
+    async def _forward(
+        self, host: Candidate, operation: str, request: CreateVm, principal: Principal
+    ) -> JsonObject:
+        sent = _for_release(request, host.spec_version)
+        return await self._forwarder.forward(Node(host.id, host.name), operation, sent, principal)
+
     async def placement(self, request: CreateVm, *, here: bool = False) -> responses.Placement:
         """Return where :meth:`create` would place a new VM. Raises its project's refusal."""
-        ranking = await self._scheduler.rank_all(request, here=here)
+        ranking = await self._scheduler.rank_all(
+            request, on=self._neighbours.own.id if here else ""
+        )
         resolved = ranking.request
         image_bytes = 0 if resolved.disk_bytes else await self._fetcher.root_disk_bytes(resolved)
         await self._planner.check_outline(resolved, image_bytes)
         return decision_to_json(resolved.name, ranking.decision, self._scheduler.node_names())
 
     async def _try_hosts(
-        self,
-        ranking: Ranking,
-        count: int,
-        caller: str,
-        principal: Principal,
-        refusals: dict[str, NovaCronError],
-    ) -> responses.TaskStarted | None:
-        """Create the VM on the first of *count* hosts that accepts it, adding to *refusals*."""
-        request, decision = ranking.request, ranking.decision
-        self._log_placement_decision(request.name, decision)
-        for candidate in decision.candidates[:count]:
-            node = Node(candidate.host.id, candidate.host.name)
+        self, ranking: Ranking, count: int, attempt: _Attempt[T], refusals: dict[str, NovaCronError]
+    ) -> T | None:
+        """Return the result of the first of *count* hosts that accepts, adding to *refusals*."""
+        for node in (candidate.host for candidate in ranking.decision.candidates[:count]):
             if node.id in refusals:
                 continue
             try:
-                if node.id == self._neighbours.own.id:
-                    return await self._create_here(request, caller, principal)
-                sent = _for_release(request, candidate.host.spec_version)
-                started = await self._forwarder.forward(node, "vm.create", sent, principal)
-                return cast("responses.TaskStarted", started)
+                is_here = node.id == self._neighbours.own.id
+                return await attempt(None if is_here else node, ranking.request)
             except (VmUnresponsiveError, RemoteProtocolError):
                 # After a timeout or an internal error, the VM may have been created there anyway.
                 raise

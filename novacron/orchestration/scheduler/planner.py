@@ -8,6 +8,7 @@ from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.device_limits import created_by_member
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.hooks import Replaced
 from novacron.orchestration.host.mixed_releases import note_on_generation_id
 from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
 from novacron.orchestration.storage.images.fetcher import ImageFetcher, Source, with_references
@@ -16,6 +17,7 @@ from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.device_models import check_boot_disk, with_checked_boot_order
 from novacron.orchestration.vms.provisioner import CreatePlan
 from novacron.record import Record
+from novacron.units import MIB
 from novacron.vm.devices.nic import check_queues_apply
 from novacron.vm.spec import Image
 from novacron.vm.storage.images.names import is_catalog_name, stored_name
@@ -48,18 +50,46 @@ class CreatePlanner:
         self._resolver = resolver
         self._fetcher = fetcher
 
-    async def plan(self, request: ResolvedRequest, *, by_member: bool) -> CreatePlan | FetchPlan:
+    async def plan(
+        self, request: ResolvedRequest, *, by_member: bool, replaced: Replaced | None = None
+    ) -> CreatePlan | FetchPlan:
         """Return the complete plan, or what must be fetched before :meth:`complete` can make it."""
-        located = await self._fetcher.locate(request)
+        located, id = await self._fetcher.locate(request), replaced.vm.id if replaced else ""
         request = with_references(request, located.references)
         if not located.sources and not is_catalog_name(request.image):
             return await self.complete(
-                request, by_member=by_member, shared_images=located.shared_images
+                request, by_member=by_member, id=id, shared_images=located.shared_images
             )
         # No image should travel for a VM that is sure to be refused. Its size counts later.
-        self._admission.check_new(request.name)
-        await self.check_outline(request, 0)
+        self._admission.check_new(request.name, id)
+        await self.check_outline(request, 0, replaced)
         return FetchPlan(request, located.sources, located.shared_images)
+
+    async def preview(
+        self, request: ResolvedRequest, *, by_member: bool, replaced: Replaced | None, is_here: bool
+    ) -> CreatePlan:
+        """Plan a VM for a dry run, wherever its images are. Unless it *is_here*, for any node."""
+        if is_here:
+            plan = await self.plan(request, by_member=by_member, replaced=replaced)
+            if isinstance(plan, CreatePlan):
+                return plan
+        else:
+            await self.check_outline(request, 0, replaced)
+        images = await self._fetcher.records(request)
+        request = with_references(request, {key: image.id for key, image in images.items()})
+        if is_catalog_name(request.image):  # Its size is unknown until it is downloaded.
+            size = {"image": None, "disk_bytes": request.disk_bytes or MIB}
+            request = request.model_copy(update=size)
+        return await plan_vm(
+            self._host,
+            self._reservations,
+            request,
+            await self._resolver.machine_type(),
+            by_member=by_member,
+            id=replaced.vm.id if replaced else "",
+            shared_images=[*images.values()],
+            is_here=is_here,
+        )
 
     async def complete(
         self,
@@ -86,7 +116,9 @@ class CreatePlanner:
         )
         return plan._replace(note=note)
 
-    async def check_outline(self, request: ResolvedRequest, image_bytes: int) -> None:
+    async def check_outline(
+        self, request: ResolvedRequest, image_bytes: int, replaced: Replaced | None = None
+    ) -> None:
         """Raise what its project would say to a VM whose images may be on other nodes.
 
         *image_bytes* is the size of the disk in its image.
@@ -97,7 +129,9 @@ class CreatePlanner:
         if request.image and is_catalog_name(request.image):
             await projects.check_image(stored_name(request.image), request.pool, downloads=True)
         vm = await projects.without_implied_nic(outline_vm(request, image_bytes), request)
-        await projects.check(await self._reservations.plan(vm, request), f"cannot create {vm.name}")
+        vm = vm.model_copy(update={"id": replaced.vm.id}) if replaced else vm
+        vm = await self._reservations.plan(vm, request)
+        await projects.check(vm, f"cannot create {vm.name}", replaced=replaced)
 
 
 async def plan_vm(
@@ -109,14 +143,20 @@ async def plan_vm(
     by_member: bool = False,
     id: str = "",
     shared_images: Sequence[Image] = (),
+    is_here: bool = True,
 ) -> CreatePlan:
     """Build the VM's record with its disks and NICs, and check that they fit together."""
-    # A cordoned node says so, rather than probe its CPU and find fault with the request.
-    host.admission.check_new(request.name)
-    if request.cpu_model is not None:
-        model = await checked_cpu_model(host.hypervisor, request.cpu_model)
-        request = request.model_copy(update={"cpu_model": model})
-    vm = build_vm(request, host.inventory, machine_type, id, shared_images)
+    if is_here:
+        # A cordoned node says so, rather than probe its CPU and find fault with the request.
+        host.admission.check_new(request.name, id)
+        if request.cpu_model is not None:
+            model = await checked_cpu_model(host.hypervisor, request.cpu_model)
+            request = request.model_copy(update={"cpu_model": model})
+        vm = build_vm(request, host.inventory, machine_type, id, shared_images)
+    else:  # The VMs that it starts after are on that other node.
+        unordered = request.model_copy(update={"after": ()})
+        vm = build_vm(unordered, host.inventory, machine_type, id, shared_images)
+        vm = vm.model_copy(update={"after": request.after})
     vm = await host.admission.projects.without_implied_nic(vm, request)
     vm = with_checked_boot_order(await reservations.plan(vm, request))
     if by_member:

@@ -13,6 +13,7 @@ from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.hooks import Replaced
 from novacron.orchestration.host.relations import check_same_project
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HeldImage
@@ -23,6 +24,7 @@ from novacron.tasks.references import pinned
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS
+from novacron.vm.spec import NO_VM_ID
 from novacron.vm.storage.images.names import content_reference
 
 ResolvedRequest = NewType("ResolvedRequest", CreateVm)
@@ -44,13 +46,13 @@ class RequestResolver:
         self._fetcher = fetcher
 
     async def for_any_node(
-        self, request: CreateVm, neighbours: Sequence[Neighbour]
+        self, request: CreateVm, neighbours: Sequence[Neighbour], replaced: Replaced | None = None
     ) -> tuple[ResolvedRequest, Collection[HeldImage]]:
         """Return a request that means the same on every node, and the images that it needs.
 
         The result depends on the reports of *neighbours*, so it is outdated when they are.
         """
-        request = await self._with_name_and_networks_checked(request)
+        request = await self._with_name_and_networks_checked(request, replaced)
         model = await self.cpu_model(request.cpu_model, neighbours)
         await self._check_unreported(request, neighbours)
         request = self._resolve_affinity(request, neighbours)
@@ -61,14 +63,16 @@ class RequestResolver:
         )
         return ResolvedRequest(request.model_copy(update={"cpu_model": model})), images.values()
 
-    async def for_this_node(self, request: CreateVm, *, is_placed: bool) -> ResolvedRequest:
+    async def for_this_node(
+        self, request: CreateVm, *, is_placed: bool, replaced: Replaced | None = None
+    ) -> ResolvedRequest:
         """Resolve a request for which no other node is considered.
 
         *is_placed*: the operator or another node chose this one, so the VMs that the affinity
         rules name are not looked up.
         """
         neighbours = await self._neighbours.query_changes(only=())
-        request = await self._with_name_and_networks_checked(request)
+        request = await self._with_name_and_networks_checked(request, replaced)
         request = request if is_placed else self._resolve_affinity(request, ())
         model = await self.cpu_model(request.cpu_model, neighbours)
         request = await self._fetcher.resolve_catalog_name(request)
@@ -78,10 +82,13 @@ class RequestResolver:
         """Take up a request that has waited for its images; a default network may be new."""
         return ResolvedRequest(await self._reservations.with_default_network(stored))
 
-    async def _with_name_and_networks_checked(self, request: CreateVm) -> CreateVm:
-        await self._name_guard.check(request.name)
+    async def _with_name_and_networks_checked(
+        self, request: CreateVm, replaced: Replaced | None
+    ) -> CreateVm:
+        id = replaced.vm.id if replaced else NO_VM_ID
+        await self._name_guard.check(request.name, id)
         request = await self._reservations.with_default_network(request)
-        await self._reservations.check_request(request)
+        await self._reservations.check_request(request, id)
         return request
 
     async def machine_type(self) -> str:

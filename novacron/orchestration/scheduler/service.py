@@ -9,7 +9,10 @@ from novacron.orchestration.frame.requests import CreateVm, EditVm, OfVm
 from novacron.orchestration.host import Host as LocalHost
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.hooks import Replaced
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.nodes.neighbours import Neighbour, sample
+from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.scheduler.candidates import (
     build_fleet,
@@ -121,17 +124,23 @@ class Scheduler:
             return ranking
         return None
 
-    async def rank_all(self, request: CreateVm, *, here: bool = False) -> Ranking:
-        """Ask all nodes, and rank them. With *here*, all but this one are excluded."""
-        return await self._rank(request, await self._neighbours.query_changes(), here=here)
+    async def rank_all(
+        self, request: CreateVm, *, on: str = "", replaced: Replaced | None = None
+    ) -> Ranking:
+        """Ask all nodes, and rank them. With a node's id *on*, the others are excluded."""
+        return await self._rank(request, await self._neighbours.query_changes(), on, replaced)
 
     async def _rank(
-        self, requested: CreateVm, neighbours: Sequence[Neighbour], *, here: bool = False
+        self,
+        requested: CreateVm,
+        neighbours: Sequence[Neighbour],
+        on: str = "",
+        replaced: Replaced | None = None,
     ) -> Ranking:
-        request, images = await self._resolver.for_any_node(requested, neighbours)
+        request, images = await self._resolver.for_any_node(requested, neighbours, replaced)
         own = await self._own.status()
         own_vms, related = self._own.vms(), (*request.near, *request.away_from)
-        hosts = [host_of(own, own_vms.relevant_to([request.name], related))] + [
+        hosts = [self._own_host(own, own_vms.relevant_to([request.name], related), replaced)] + [
             host_of_neighbour(one, vms=one.vms.relevant_to([request.name], related))
             for one in neighbours
         ]
@@ -147,7 +156,7 @@ class Scheduler:
                 disk(request.pool): await self._allocated_bytes(request),
             },
             Demands(
-                on=self._neighbours.own.id if here else self._required_node(request, neighbours),
+                on=on or self._required_node(request, neighbours),
                 features=features(request.cpu_model or ""),
                 labels=frozenset(request.where.items()),
                 packages=required_packages(request),
@@ -173,6 +182,19 @@ class Scheduler:
             lives = await self._learner.predict(decided, listed, [life])
             need = need._replace(life=lives.get(request.name))
         return Ranking(request, decided.decide(need))
+
+    def _own_host(
+        self, own: HostStatus, vms: Sequence[responses.VmSummary], replaced: Replaced | None
+    ) -> Host:
+        if replaced is None:
+            return host_of(own, vms)
+        old = self._power.at_committed_size(replaced.vm)
+        need = need_of(old, own, runs=self._power.state(old.id).has_qemu)
+        freed = allocation.by_pool(self._host.pools, () if replaced.to_trash else old.disks)
+        # The host's bandwidth is summed from its list of VMs.
+        amounts = {**need.amounts, NETWORK: 0, **{disk(pool): freed[pool] for pool in freed}}
+        host = host_of(own, [vm for vm in vms if vm["id"] != old.id])
+        return _host_without_vm(host, need._replace(amounts=amounts))
 
     async def _allocated_bytes(self, request: CreateVm) -> int:
         """Return what the disk takes at once, by this node's pool of that name if it has one."""
@@ -208,12 +230,17 @@ class Scheduler:
 
     async def edit(self, request: EditVm, caller: str = "") -> responses.Vm:
         """Edit a local VM, resolving its CPU model against all nodes."""
-        if request.cpu_model is not None:
-            model = await self._resolver.cpu_model(
-                request.cpu_model, await self._neighbours.query_changes(only=())
-            )
-            request = request.model_copy(update={"cpu_model": model})
-        return await self._vms.edit(request, caller)
+        return await self._vms.edit(await self._with_cpu_model(request), caller)
+
+    async def plan_edit(self, request: EditVm) -> Change:
+        return await self._vms.plan_edit(await self._with_cpu_model(request))
+
+    async def _with_cpu_model(self, request: EditVm) -> EditVm:
+        if request.cpu_model is None:
+            return request
+        neighbours = await self._neighbours.query_changes(only=())
+        model = await self._resolver.cpu_model(request.cpu_model, neighbours)
+        return request.model_copy(update={"cpu_model": model})
 
     async def plan(self, request: OfVm) -> responses.Placement:
         """Rank all nodes, including this one, as hosts for a local VM."""

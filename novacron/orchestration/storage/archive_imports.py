@@ -174,10 +174,7 @@ class VmImports:
         original, vm = await unpacking.preview(self._pools, spec.encode(), choice, new_id())
         notes: list[str] = []
         vm = await self._move_into(project_of(name) if name else project, vm, notes)
-        vm = vm.model_copy(update={"name": name or vm.name})
-        self._admission.check_new(vm.name)
-        await self._admission.names.check(vm.name)
-        await self._admission.admit_stopped(vm)
+        vm = await self._admit_as(name or vm.name, vm)
         former = {disk.name: disk.pool for disk in original.disks}
         notes += [
             f"pool {former[disk.name]}, which is not usable: {disk.name} goes to {disk.pool}"
@@ -189,6 +186,21 @@ class VmImports:
             f"MAC address {nic.mac}, which is in use" for nic in vm.nics if nic.mac.lower() in taken
         ]
         return vm, notes
+
+    async def preview_restore(self, saved: Vm, name: str, pool: str | None) -> Vm:
+        """Like :meth:`preview`, for the VM that a backup has *saved*."""
+        choice = PoolChoice(self._pools.get(pool) if pool else None)
+        vm = await unpacking.preview_pools(self._pools, saved, {}, choice, new_id())
+        if project_of(name) != project_of(saved.name):
+            vm = await self._move_into(project_of(name), vm, [])
+        return await self._admit_as(name, vm)
+
+    async def _admit_as(self, name: str, vm: Vm) -> Vm:
+        vm = vm.model_copy(update={"name": name})
+        self._admission.check_new(name)
+        await self._admission.names.check(name)
+        await self._admission.admit_stopped(vm)
+        return vm
 
     def _taken_macs(self) -> set[str]:
         return {nic.mac.lower() for vm in self._inventory.vms.values() for nic in vm.nics}

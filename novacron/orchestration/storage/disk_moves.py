@@ -22,6 +22,8 @@ from novacron.orchestration.host.costs import (
     cost_of_disks,
     disks_of,
 )
+from novacron.orchestration.host.promises import Change
+from novacron.orchestration.host.unfinished_disks import check_may_run
 from novacron.orchestration.storage.disks import (
     check_writable,
     find_disk,
@@ -126,22 +128,36 @@ class DiskMoves:
     async def move(self, request: MoveDisk, caller: str) -> Task:
         vm = self._inventory.get(request.vm)
         disk, pool = find_disk(vm, request.disk), self._pools.get(request.pool).name
-        new = await self._plan(vm, disk, pool)
-        if disk.pool != pool:
-            await allocation.require_room(self._pools, [new], f"disk {disk.name}")
+        await self._check(vm, disk, pool)
         arguments = MoveDiskTask(id=vm.id, disk=disk.id, pool=pool)
         return await self._tasks.enqueue(
             arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
         )
+
+    def plan_move(self, request: MoveDisk) -> Change:
+        vm = self._inventory.get(request.vm)
+        disk, pool = find_disk(vm, request.disk), self._pools.get(request.pool).name
+
+        async def check() -> None:
+            await self._check(vm, disk, pool)
+            check_may_run(MoveDiskTask, vm)
+
+        after = vm if disk.pool == pool else _with_moved_disk(_in_pool(pool, vm, disk), vm)
+        return Change(
+            edited=[_with_home(pool, after) if _has_left_home(after) else after], check=check
+        )
+
+    async def _check(self, vm: Vm, disk: Disk, pool: str) -> None:
+        new = await self._plan(vm, disk, pool)
+        if disk.pool != pool:
+            await allocation.require_room(self._pools, [new], f"disk {disk.name}")
 
     async def _plan(self, vm: Vm, disk: Disk, pool: str) -> Disk:
         check_writable(vm, disk, "move")
         what = f"cannot move disk {disk.name} of {vm.name}"
         self._claims.check(Use.MOVE, vm, what)
         await self._pools.require_present([disk.pool, pool])
-        new = disk.model_copy(
-            update={"pool": pool, "file": new_name(vm.id, disk.name), "image": None}
-        )
+        new = _in_pool(pool, vm, disk)
         await self._admission.admit(with_disk(new, vm), Purpose.EDIT, before=vm)
         # After admission, which gives a new pool its identity.
         await check_not_twins(self._pools, disk.pool, pool, what)
@@ -311,6 +327,10 @@ class DiskMoves:
                 await unused.delete(name)
         await unused.delete_records(vm.id)
         await unused.delete_empty_vm_directory(vm.id)
+
+
+def _in_pool(pool: str, vm: Vm, disk: Disk) -> Disk:
+    return disk.model_copy(update={"pool": pool, "file": new_name(vm.id, disk.name), "image": None})
 
 
 def _has_left_home(vm: Vm) -> bool:

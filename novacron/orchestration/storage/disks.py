@@ -19,6 +19,8 @@ from novacron.orchestration.host.costs import (
     cost_of_disks,
     disks_of,
 )
+from novacron.orchestration.host.promises import Change, Removal
+from novacron.orchestration.host.unfinished_disks import check_may_run
 from novacron.orchestration.storage.requests import AddDisk, LimitDisk, RemoveDisk, ResizeDisk
 from novacron.orchestration.storage.restores import VmRestores
 from novacron.orchestration.vms.overlays import Overlays
@@ -197,6 +199,7 @@ class Disks:
         self._hypervisor = host.hypervisor
         self._admission = host.admission
         self._tasks = host.tasks
+        self._power = host.power
         self._overlays = overlays
         self._restores = restores
         self._trash = trash_store
@@ -210,11 +213,25 @@ class Disks:
     async def add(self, request: AddDisk, caller: str, *, by_member: bool = False) -> Task:
         """Queue a task that adds an empty disk, hot-plugged if the VM runs. Raises VmError."""
         vm = self._inventory.get(request.vm)
+        arguments = self._add_arguments(vm, request, by_member)
+        await self._build_disk_record(vm, arguments)
+        return await self._enqueue_disk_task(arguments, vm, caller)
+
+    def plan_add(self, request: AddDisk, *, by_member: bool) -> Change:
+        vm = self._inventory.get(request.vm)
+        arguments = self._add_arguments(vm, request, by_member)
+
+        async def check() -> None:
+            self._check_attachable(vm, await self._build_disk_record(vm, arguments))
+
+        return Change(edited=[_with_disk_added(vm, _new_disk(vm, arguments))], check=check)
+
+    def _add_arguments(self, vm: Vm, request: AddDisk, by_member: bool) -> AddDiskTask:
         size = volumes.round_disk_size(request.size_bytes, f"create the disk {request.name}")
         pool = self._pools.get(request.pool or vm.pool)
         disks = writable_disks(vm)
         bus = request.bus or (disks[0].bus if disks else "virtio")
-        arguments = AddDiskTask(
+        return AddDiskTask(
             id=vm.id,
             name=request.name,
             pool=pool.name,
@@ -223,26 +240,14 @@ class Disks:
             managed_by=request.managed_by,
             by_member=by_member,
         )
-        await self._build_disk_record(vm, arguments)
-        return await self._enqueue_disk_task(arguments, vm, caller)
 
     async def _build_disk_record(self, vm: Vm, arguments: AddDiskTask) -> Disk:
-        _check_new_disk_name(vm, arguments.name)
+        disk = _new_disk(vm, arguments)
         pool = self._pools.get(arguments.pool)
         taken = allocation.allocated_bytes(self._pools, pool.name, arguments.size)
         what = f"the disk {arguments.name}"
         size_bytes = taken or volumes.EMPTY_VOLUME_BYTES
         await self._pools.require_space(pool, size_bytes, what, staged=not taken)
-        disk = Disk(
-            name=arguments.name,
-            pool=pool.name,
-            file=volumes.new_name(vm.id, arguments.name),
-            size_bytes=arguments.size,
-            slot=free_disk_slot(vm),
-            bus=arguments.bus,
-        )
-        if arguments.by_member:
-            disk = device_limits.added_by_member(disk, vm, f"cannot add a disk to {vm.name}")
         after = _with_disk_added(vm, disk).with_manager(arguments.managed_by, disk.id)
         await self._admission.admit(after, Purpose.EDIT, before=vm)
         return disk
@@ -265,15 +270,22 @@ class Disks:
     async def check_reattach(self, entry: TrashEntry, name: str | None) -> Disk:
         """Check that a trashed disk can be reattached to its VM, and return the disk record."""
         assert entry.vm is not None
-        [old] = entry.disks
-        # The same field names a restored VM, and so has been given a project.
-        name = name and short_name(name)
-        _check_new_disk_name(entry.vm, name or old.name)
-        # A restore may have brought back an earlier state of the disk under its old id.
-        changes = {"id": entry.id, "name": name or old.name, "slot": free_disk_slot(entry.vm)}
-        disk = device_limits.returning(old, entry.vm).model_copy(update=changes)
+        disk = _returning_disk(entry, name)
         await self._admission.admit(_with_disk_added(entry.vm, disk), Purpose.EDIT, before=entry.vm)
         return disk
+
+    def plan_reattach(self, entry: TrashEntry, name: str | None) -> Change:
+        vm, disk = entry.vm, _returning_disk(entry, name)
+        assert vm is not None
+
+        async def check() -> None:
+            self._check_attachable(vm, await self.check_reattach(entry, name))
+
+        return Change(edited=[_with_disk_added(without_snapshot(vm, entry.id), disk)], check=check)
+
+    def _check_attachable(self, vm: Vm, disk: Disk) -> None:
+        if self._power.state(vm.id).has_qemu:
+            _check_hot_pluggable(vm, disk, "add", ", or add a disk with --bus virtio or scsi")
 
     async def reattach(self, context: TaskContext, entry: TrashEntry, name: str | None) -> None:
         """Reattach a trashed disk to its VM and commit the task."""
@@ -294,7 +306,7 @@ class Disks:
         """Return the guest to hot-plug *disk* into, or None if the VM is not running."""
         guest = await self._overlays.reconciled_guest(vm.id)
         if guest is not None:
-            _check_hot_pluggable(vm, disk, "add", ", or add a disk with --bus virtio or scsi")
+            self._check_attachable(vm, disk)
             running = await self._hypervisor.hardware(vm)
             if disk.pool not in {vm.pool, *(one.pool for one in writable_disks(running))}:
                 await disk_setup.allow_pool(self._pools, guest, disk.pool)
@@ -343,20 +355,37 @@ class Disks:
     async def resize(self, request: ResizeDisk, caller: str) -> Task:
         """Queue a task that enlarges a disk, but not its file system. Raises VmInvalidError."""
         vm, disk = self._find_disk(request)
+        arguments = self._resize_arguments(vm, disk, request)
+        await self._check_resize(vm, disk, _new_size(vm, disk, arguments))
+        return await self._enqueue_disk_task(arguments, vm, caller)
+
+    def plan_resize(self, request: ResizeDisk) -> Change:
+        vm, disk = self._find_disk(request)
+        size_bytes = _new_size(vm, disk, self._resize_arguments(vm, disk, request))
+
+        async def check() -> None:
+            await self._check_resize(vm, disk, size_bytes)
+            check_may_run(ResizeDiskTask, vm)
+
+        larger = disk.model_copy(update={"size_bytes": size_bytes})
+        return Change(edited=[with_disk(larger, vm)], check=check)
+
+    def _resize_arguments(self, vm: Vm, disk: Disk, request: ResizeDisk) -> ResizeDiskTask:
         if (request.size_bytes is None) == (request.grow_bytes is None):
             raise VmInvalidError(
                 f"cannot resize the disk {disk.name} of {vm.name}",
                 why="the request needs exactly one of size_bytes and grow_bytes",
             )
-        arguments = ResizeDiskTask(
+        return ResizeDiskTask(
             id=vm.id, disk=disk.id, size=request.size_bytes or 0, grow_bytes=request.grow_bytes or 0
         )
-        larger = disk.model_copy(update={"size_bytes": _new_size(vm, disk, arguments)})
+
+    async def _check_resize(self, vm: Vm, disk: Disk, size_bytes: int) -> None:
+        larger = disk.model_copy(update={"size_bytes": size_bytes})
         await self._admission.projects.check(with_disk(larger, vm), f"cannot change {vm.name}")
         if growth := allocation.growth_bytes(self._pools, disk, larger.size_bytes):
             what = f"a larger disk {disk.name}"
             await self._pools.require_space(self._pools.get(disk.pool), growth, what, staged=False)
-        return await self._enqueue_disk_task(arguments, vm, caller)
 
     async def _run_resize_disk_task(self, context: TaskContext, arguments: ResizeDiskTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
@@ -388,6 +417,18 @@ class Disks:
         _check_disk_removable(vm, disk)
         return await self._enqueue_disk_task(RemoveDiskTask(id=vm.id, disk=disk.id), vm, caller)
 
+    def plan_remove(self, request: RemoveDisk) -> Change:
+        vm, disk = self._find_disk(request)
+
+        async def check() -> None:
+            _check_disk_removable(vm, disk)
+            check_may_run(RemoveDiskTask, vm)
+            if self._power.state(vm.id).has_qemu and disk in writable_disks(vm):
+                _check_hot_pluggable(vm, disk, "remove")
+
+        removal: Removal = "destroys" if disk.pool in self._pools.given_up else "trashes"
+        return Change(edited=[_without_disk(vm, disk)], removal=removal, check=check)
+
     async def _run_remove_disk_task(self, context: TaskContext, arguments: RemoveDiskTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
         vm = self._inventory.get(arguments.id)
@@ -415,8 +456,7 @@ class Disks:
 
             def without_removed_disk(now: Vm) -> Vm:
                 """Return the VM with the disk detached and recorded as a trash entry."""
-                rest = tuple(one for one in now.disks if one.id != disk.id)
-                return with_snapshot_added(now.model_copy(update={"disks": rest}), entry)
+                return with_snapshot_added(_without_disk(now, disk), entry)
 
             trashed = trash_entries_of_vm(without_removed_disk(vm))[-1:] if entry else []
             await self._save_disk_change(
@@ -435,12 +475,20 @@ class Disks:
 
     async def limit(self, request: LimitDisk, caller: str, *, by_member: bool = False) -> Task:
         """Queue a task that changes a disk's limits, at once if the VM runs."""
+        vm, arguments = self._checked_limit(request, by_member)
+        return await self._enqueue_disk_task(arguments, vm, caller)
+
+    def plan_limit(self, request: LimitDisk, *, by_member: bool) -> Change:
+        vm, arguments = self._checked_limit(request, by_member)
+        return Change(edited=[with_disk(_limited_disk(vm, arguments), vm)])
+
+    def _checked_limit(self, request: LimitDisk, by_member: bool) -> tuple[Vm, LimitDiskTask]:
         vm, disk = self._find_disk(request)
         check_writable(vm, disk, "limit")
         limits = request.model_dump(exclude={"vm", "disk"}, exclude_none=True)
         arguments = LimitDiskTask(id=vm.id, disk=disk.id, limits=limits, by_member=by_member)
         self._admission.releases.check_change(vm, with_disk(_limited_disk(vm, arguments), vm))
-        return await self._enqueue_disk_task(arguments, vm, caller)
+        return vm, arguments
 
     async def _run_limit_disk_task(self, context: TaskContext, arguments: LimitDiskTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
@@ -500,6 +548,32 @@ def with_disk(disk: Disk, vm: Vm) -> Vm:
     )
 
 
+def _new_disk(vm: Vm, arguments: AddDiskTask) -> Disk:
+    _check_new_disk_name(vm, arguments.name)
+    disk = Disk(
+        name=arguments.name,
+        pool=arguments.pool,
+        file=volumes.new_name(vm.id, arguments.name),
+        size_bytes=arguments.size,
+        slot=free_disk_slot(vm),
+        bus=arguments.bus,
+    )
+    if not arguments.by_member:
+        return disk
+    return device_limits.added_by_member(disk, vm, f"cannot add a disk to {vm.name}")
+
+
+def _returning_disk(entry: TrashEntry, name: str | None) -> Disk:
+    assert entry.vm is not None
+    [old] = entry.disks
+    # The same field names a restored VM, and so has been given a project.
+    name = name and short_name(name)
+    _check_new_disk_name(entry.vm, name or old.name)
+    # A restore may have brought back an earlier state of the disk under its old id.
+    changes = {"id": entry.id, "name": name or old.name, "slot": free_disk_slot(entry.vm)}
+    return device_limits.returning(old, entry.vm).model_copy(update=changes)
+
+
 def _limited_disk(vm: Vm, arguments: LimitDiskTask) -> Disk:
     disk = find_disk_by_id(vm, arguments.disk)
     what = f"cannot change the limits of disk {disk.name} of {vm.name}"
@@ -517,6 +591,10 @@ def check_writable(vm: Vm, disk: Disk, verb: str) -> None:
 
 def _with_disk_added(vm: Vm, disk: Disk) -> Vm:
     return vm.model_copy(update={"disks": (*vm.disks, disk)})
+
+
+def _without_disk(vm: Vm, disk: Disk) -> Vm:
+    return vm.model_copy(update={"disks": tuple(one for one in vm.disks if one.id != disk.id)})
 
 
 def check_disk_name(name: str) -> None:

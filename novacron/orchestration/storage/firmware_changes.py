@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.promises import Change, Loss
+from novacron.orchestration.host.unfinished_disks import with_task_check
 from novacron.orchestration.storage.requests import ChangeFirmware
 from novacron.orchestration.storage.restores import VmRestores, check_room_in_trash
 from novacron.orchestration.vms.device_models import check_boot_disk
@@ -92,6 +95,16 @@ class FirmwareChanges:
             ChangeFirmwareTask(id=vm.id, change=change), vm.name, caller=caller, holds=[vm.id]
         )
 
+    def plan_change(self, request: ChangeFirmware) -> Change:
+        vm = self._host.inventory.get(request.vm)
+        changed = _as_requested(vm, request)
+        change = Change(
+            edited=[changed],
+            losses=_losses(vm) if changed != vm or request.renew_keys else (),
+            check=partial(self._checked, vm, request),
+        )
+        return with_task_check(change, ChangeFirmwareTask, vm)
+
     async def _checked(self, vm: Vm, request: ChangeFirmware) -> Vm:
         """Return *vm* as the request would leave it. Raises VmError."""
         changed = _as_requested(vm, request)
@@ -135,11 +148,14 @@ class FirmwareChanges:
     async def check_restore(self, entry: TrashEntry) -> Vm:
         """Return the VM with the firmware that *entry* holds. Raises VmError."""
         assert entry.vm is not None
-        assert entry.snapshot is not None
-        assert entry.snapshot.hardware is not None
-        earlier = with_firmware(entry.vm, **firmware_of(entry.snapshot.hardware))
+        earlier = _as_in(entry)
         await self._check(entry.vm, earlier)
         return earlier
+
+    def plan_restore(self, entry: TrashEntry) -> Change:
+        assert entry.vm is not None
+        check = partial(self.check_restore, entry)
+        return Change(edited=[_as_in(entry)], losses=_losses(entry.vm), check=check)
 
     async def restore(self, context: TaskContext, entry: TrashEntry) -> None:
         """Bring back the firmware in *entry*, which is consumed, and commit the task."""
@@ -236,6 +252,18 @@ def _as_requested(vm: Vm, request: ChangeFirmware) -> Vm:
             remedy="turn Secure Boot on with --secure-boot, which enrols the host's current keys",
         )
     return with_firmware(vm, firmware=firmware, secure_boot=secure_boot, chipset=chipset)
+
+
+def _as_in(entry: TrashEntry) -> Vm:
+    assert entry.vm is not None
+    assert entry.snapshot is not None
+    assert entry.snapshot.hardware is not None
+    return with_firmware(entry.vm, **firmware_of(entry.snapshot.hardware))
+
+
+def _losses(vm: Vm) -> list[Loss]:
+    loss = Loss(vm.name, vm.id, "firmware", "", "its present UEFI variables", to_trash=True)
+    return [loss] if vm.firmware == "uefi" else []
 
 
 def _consequences(before: Vm, after: Vm) -> list[str]:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 import trio
 
@@ -15,12 +15,12 @@ from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.device_limits import remembering_removed, returning, with_limits_of
 from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.promises import Change, Loss
 from novacron.orchestration.host.record_size import check_room_for_snapshot
 from novacron.orchestration.storage.volume_reuse import FinishReuse, VolumeReuse
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_restore
 from novacron.orchestration.vms.overlays import MergeOverlays, Overlays
 from novacron.orchestration.vms.power_commands import StartTask
-from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.trash.entries import (
     displaced_state,
     trash_entries_of_vm,
@@ -112,8 +112,6 @@ class VmRestores:
 
     async def check(self, vm: Vm, target: Snapshot, *, discard: bool = False) -> None:
         """Raise VmError if *vm* cannot be restored to *target* now."""
-        if discard and (added := [one for one in writable_disks(vm) if one.id not in target.disks]):
-            check_unprotected(vm, f"discard disk {added[0].name}, which {target.name} lacks")
         memory = target.memory is not None
         try:
             await self._admission.admit(
@@ -135,6 +133,8 @@ class VmRestores:
                 raise
             remedy = await self._remedy_for_room(vm, target, exc)
             raise type(exc)(exc.what, why=exc.why, remedy=remedy, key=exc.key) from exc
+        if memory or vm.wanted == "running":
+            await self._power.check_may_launch(vm_at_snapshot(vm, target))
         home = driver_for(self._pools, vm.pool)
         for file in target.saved_files():
             if not await home.exists(file):
@@ -143,6 +143,39 @@ class VmRestores:
                     why=f"{file} is missing from pool {vm.pool}",
                     remedy="run `novacron pool check`",
                     missing="volume",
+                )
+
+    def describe(self, vm: Vm, target: Snapshot, *, discard: bool = False) -> Change:
+        """Return what :meth:`run` would change, without its check."""
+        wanted = "running" if target.memory is not None else vm.wanted
+        after = vm_at_snapshot(vm, target).model_copy(
+            update={"wanted": wanted, "restart_needed": False}
+        )
+        return self.replacing_content(vm, after, discard=discard)._replace(
+            check=partial(self._check_with_nics, vm, target, discard=discard)
+        )
+
+    def replacing_content(self, vm: Vm, after: Vm, *, discard: bool = False) -> Change:
+        """Return the change of a VM whose disks all get another content."""
+        title = "the present content of its disks"
+        loss = Loss(vm.name, vm.id, "disk_content", "", title, to_trash=not discard)
+        power: Literal["stops", "restarts"] = "restarts" if after.wanted == "running" else "stops"
+        return Change(
+            edited=[after],
+            removal="destroys" if discard else "trashes",
+            losses=[loss] if writable_disks(vm) else [],
+            power={vm.id: power} if self._power.state(vm.id).has_qemu else {},
+        )
+
+    async def _check_with_nics(self, vm: Vm, target: Snapshot, *, discard: bool) -> None:
+        await self.check(vm, target, discard=discard)
+        if target.memory is not None:  # Otherwise a NIC gets other addresses if it must.
+            then, now = vm_at_snapshot(vm, target), {nic.id for nic in vm.nics}
+            removed = tuple(nic for nic in then.nics if nic.id not in now)
+            with _advising_a_clone(vm, target):
+                await self._reservations.check_free(
+                    then.model_copy(update={"nics": removed}),
+                    [nic.network or nic.kind for nic in removed],
                 )
 
     async def _check_room(self, vm: Vm, target: Snapshot, *, discard: bool) -> None:
@@ -301,14 +334,8 @@ class VmRestores:
         """Return *vm* as at *target*, with the NICs that were removed since reserved again."""
         # A guest that resumes from memory would keep using its old addresses.
         exactly = target.memory is not None
-        try:
+        with _advising_a_clone(vm, target):
             return await self._reservations.adopt(vm_at_snapshot(vm, target), exactly=exactly)
-        except VmConflictError as exc:
-            raise VmConflictError(
-                f"cannot restore {vm.name} to {target.name}",
-                why=f"{exc.what}: {exc.why}",
-                remedy=f"free it, or copy the snapshot's disks: novacron vm clone {vm.name} NEW --snapshot {target.name}",
-            ) from exc
 
     async def _start_restored_vm(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
         if target.memory is not None:
@@ -390,7 +417,7 @@ class VmRestores:
                 update=changes
             )
 
-        vm = await self._inventory.modify(vm.id, with_pre_restore_state)
+        vm = await self._inventory.modify(vm.id, with_pre_restore_state, is_rollback=True)
         if entry is not None:
             log_new_trash_entry(trash_entries_of_vm(vm)[-1])
         return vm
@@ -439,6 +466,19 @@ class VmRestores:
         for file in set(files) - needed:
             await self._overlays.shared.publish(vm)
             await driver_for(self._pools, vm.pool).delete(file)
+
+
+@contextlib.contextmanager
+def _advising_a_clone(vm: Vm, target: Snapshot) -> Iterator[None]:
+    """Reword the refusal of a MAC or an address that *target* needs."""
+    try:
+        yield
+    except VmConflictError as exc:
+        raise VmConflictError(
+            f"cannot restore {vm.name} to {target.name}",
+            why=f"{exc.what}: {exc.why}",
+            remedy=f"free it, or copy the snapshot's disks: novacron vm clone {vm.name} NEW --snapshot {target.name}",
+        ) from exc
 
 
 def _state_discarded(vm: Vm, target: Snapshot) -> LastingEffect:

@@ -20,7 +20,9 @@ from novacron.orchestration.host.costs import (
     disks_of,
 )
 from novacron.orchestration.host.fence import shares_volumes
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.host.record_size import check_room_for_snapshot
+from novacron.orchestration.host.unfinished_disks import with_task_check
 from novacron.orchestration.storage.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.vms.nic_warnings import as_warning
@@ -196,6 +198,18 @@ class Snapshots:
         await self._check_can_create(vm, arguments)
         return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
 
+    def plan_create(self, request: TakeSnapshot) -> Change:
+        vm = self._inventory.get(request.vm)
+        snapshot = Snapshot(
+            name=request.name, disks={disk.id: disk.file for disk in writable_disks(vm)}
+        )
+        arguments = SnapshotTask(
+            id=vm.id, snapshot=snapshot.id, name=request.name, memory=request.memory
+        )
+        check = partial(self._check_can_create, vm, arguments)
+        change = Change(edited=[with_snapshot_added(vm, snapshot)], check=check)
+        return with_task_check(change, SnapshotTask, vm)
+
     async def _check_can_create(self, vm: Vm, arguments: SnapshotTask) -> None:
         for snapshot in vm.visible_snapshots():
             if snapshot.name.lower() == arguments.name.lower():
@@ -365,14 +379,26 @@ class Snapshots:
 
         Later writes go to the trash, or with *discard* are deleted.
         """
-        vm = self._inventory.get(request.vm)
-        snapshot = self.find(vm, request.snapshot)
-        _check_not_export_snapshot(vm, snapshot, "restore")
+        vm, snapshot = self._find_lasting(request, "restore")
         await self._restores.check(vm, snapshot, discard=discard)
         arguments = RestoreTask(id=vm.id, snapshot=snapshot.id, discard=discard)
         return await self._tasks.enqueue(
             arguments, vm.name, caller=caller, holds=[vm.id], resumes=not discard
         )
+
+    def plan_restore(self, request: RestoreSnapshot, *, discard: bool) -> Change:
+        vm, snapshot = self._find_lasting(request, "restore")
+        return with_task_check(
+            self._restores.describe(vm, snapshot, discard=discard), RestoreTask, vm
+        )
+
+    def _find_lasting(
+        self, request: RestoreSnapshot | DeleteSnapshot, verb: str
+    ) -> tuple[Vm, Snapshot]:
+        vm = self._inventory.get(request.vm)
+        snapshot = self.find(vm, request.snapshot)
+        _check_not_export_snapshot(vm, snapshot, verb)
+        return vm, snapshot
 
     async def _run_restore_task(self, context: TaskContext, arguments: RestoreTask) -> None:
         vm = self._inventory.get(arguments.id)
@@ -383,15 +409,18 @@ class Snapshots:
 
     async def delete(self, request: DeleteSnapshot, caller: str) -> Task:
         """Queue a task that deletes a snapshot and merges its overlays while the VM runs."""
-        vm = self._inventory.get(request.vm)
-        snapshot = self.find(vm, request.snapshot)
-        _check_not_export_snapshot(vm, snapshot, "delete")
+        vm, snapshot = self._find_lasting(request, "delete")
         arguments = DeleteSnapshotTask(
             id=vm.id, snapshot=snapshot.id, gone=_volumes_of(vm, snapshot)
         )
         return await self._tasks.enqueue(
             arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
         )
+
+    def plan_delete(self, request: DeleteSnapshot) -> Change:
+        vm, snapshot = self._find_lasting(request, "delete")
+        change = Change(edited=[without_snapshot(vm, snapshot.id)])
+        return with_task_check(change, DeleteSnapshotTask, vm)
 
     async def _run_delete_task(self, context: TaskContext, arguments: DeleteSnapshotTask) -> None:
         vm = self._inventory.get(arguments.id)

@@ -13,6 +13,8 @@ from novacron.files.stored import new_id
 from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.promises import Change, Loss
+from novacron.orchestration.host.unfinished_disks import with_task_check
 from novacron.orchestration.storage.disks import Disks
 from novacron.orchestration.storage.firmware_changes import FirmwareChanges
 from novacron.orchestration.storage.pools import PoolService
@@ -20,7 +22,11 @@ from novacron.orchestration.storage.requests import OfTrashEntry, RestoreTrashEn
 from novacron.orchestration.storage.snapshots import Snapshots
 from novacron.orchestration.storage.trash_countdown import Countdown
 from novacron.orchestration.storage.trash_recovery import FolderRecovery
-from novacron.orchestration.vms.trash.entries import TrashEntry, trash_entries_of_folder
+from novacron.orchestration.vms.trash.entries import (
+    TrashEntry,
+    trash_entries_of_folder,
+    without_snapshot,
+)
 from novacron.orchestration.vms.trash.store import pools_of_entry
 from novacron.pacing import clock
 from novacron.parsing.project_names import name_beside
@@ -33,6 +39,7 @@ from novacron.tasks.visibility import (
 )
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
+from novacron.vm.spec import new_vm_id
 from novacron.vm.storage import trash
 from novacron.vm.storage.drivers import driver_for, trash_of
 
@@ -177,7 +184,7 @@ class Trash:
     async def restore(self, request: RestoreTrashEntry, caller: str) -> Task:
         """Queue a task that restores a trash entry. Raises VmError if that is not possible now."""
         entry = self._store.find(request.entry)
-        name = request.name and name_beside(entry.vm.name if entry.vm else "", request.name)
+        name = _requested_name(entry, request)
         arguments = RestoreEntryTask(
             entry=entry.id, holder=entry.holder_id, new_id=new_id(), name=name
         )
@@ -187,12 +194,6 @@ class Trash:
             holds.append(arguments.new_id)
         elif entry.kind == "disk":
             await self._disks.check_reattach(entry, name)
-        elif request.name is not None:
-            raise VmInvalidError(
-                f"cannot restore trash entry {entry.id[:8]} under a new name",
-                why="this entry is restored in place; only a removed disk or a deleted VM takes a name",
-                remedy="omit the name",
-            )
         elif entry.kind == "firmware":
             await self.firmware.check_restore(entry)
         elif entry.vm is not None and entry.snapshot is not None:
@@ -200,6 +201,26 @@ class Trash:
         return await self._tasks.enqueue(
             arguments, _entry_display_name(entry), caller=caller, holds=holds, resumes=True
         )
+
+    def plan_restore(self, request: RestoreTrashEntry) -> Change:
+        entry = self._store.find(request.entry)
+        name = _requested_name(entry, request)
+        if entry.vm is None or entry.snapshot is None:
+            return Change()
+
+        async def with_new_vm() -> Change:
+            returning = await self.revival.preview(entry, new_vm_id(), name)
+            return Change(edited=[returning.vm], notes=[*returning.taken, *returning.notes])
+
+        if entry.kind == "vm":
+            return Change(new_names=[name] if name else (), refine=with_new_vm)
+        if entry.kind == "disk":
+            change = self._disks.plan_reattach(entry, name)
+        elif entry.kind == "firmware":
+            change = self.firmware.plan_restore(entry)
+        else:
+            change = self._restores.describe(entry.vm, entry.snapshot)
+        return with_task_check(change, RestoreEntryTask, entry.vm)
 
     async def _run_restore_task(self, context: TaskContext, arguments: RestoreEntryTask) -> None:
         entry = self._find_entry_with_same_holder(arguments.entry, arguments.holder)
@@ -230,6 +251,17 @@ class Trash:
     async def purge(self, request: OfTrashEntry, caller: str) -> Task:
         """Queue a task that permanently deletes a trash entry. Raises VmNotFoundError."""
         return await self._enqueue_purge(self._store.find(request.entry), caller)
+
+    def plan_purge(self, request: OfTrashEntry) -> Change:
+        entry = self._store.find(request.entry)
+        disks = ", ".join(disk.name for disk in entry.disks)
+        title = f"trash entry {entry.id[:8]} ({entry.reason}{f'; {disks}' if disks else ''})"
+        vm = entry.vm
+        loss = Loss(_entry_display_name(entry), vm.id if vm else "", "trash_entry", entry.id, title)
+        if vm is None or entry.folder is not None:
+            return Change(losses=[loss])
+        change = Change(edited=[without_snapshot(vm, entry.id)], losses=[loss])
+        return with_task_check(change, PurgeEntryTask, vm)
 
     async def _enqueue_purge(self, entry: TrashEntry, caller: str) -> Task:
         gone = tuple((disk.pool, disk.file) for disk in entry.disks)
@@ -290,6 +322,16 @@ class Trash:
             return False
         migrating = entry.vm is not None and not entry.folder and entry.vm.is_migrating
         return not migrating and self._pools.absence_error(pools_of_entry(entry)) is None
+
+
+def _requested_name(entry: TrashEntry, request: RestoreTrashEntry) -> str | None:
+    if request.name is not None and entry.kind not in ("vm", "disk"):
+        raise VmInvalidError(
+            f"cannot restore trash entry {entry.id[:8]} under a new name",
+            why="this entry is restored in place; only a removed disk or a deleted VM takes a name",
+            remedy="omit the name",
+        )
+    return request.name and name_beside(entry.vm.name if entry.vm else "", request.name)
 
 
 def _entry_display_name(entry: TrashEntry) -> str:

@@ -109,6 +109,15 @@ class VmGrowth:
         if (running := await self._growable(edited)) is not None:
             self._check_room(edited, running, plan_growth(running, edited).target)
 
+    async def leaves_restart(self, before: Vm, edited: Vm) -> bool:
+        """Return whether part of an edit waits for a restart even after the guest has grown."""
+        is_resized = (before.cpus, before.memory_bytes) != (edited.cpus, edited.memory_bytes)
+        if is_resized and (running := await self._growable(edited)) is not None:
+            target = plan_growth(running, edited).target
+            size = {"cpus": target.cpus, "memory_bytes": target.memory_bytes}
+            before = before.model_copy(update=size)
+        return needs_restart(before, edited)
+
     def _check_room(self, vm: Vm, running: Hardware, target: Hardware) -> None:
         # Each by itself, as a host may be full of the one and have room for the other.
         cpus = target.cpus if target.cpus > running.cpus else 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
@@ -12,6 +13,7 @@ import trio
 from novacron.files.stored import Stored
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.power import check_not_handed_over
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.vms.disk_guard import DiskGuard
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.stalled_guests import StalledGuests
@@ -20,9 +22,9 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
-from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
 from novacron.vm.qemu.allowances import scaled_seconds
-from novacron.vm.qemu.guest import MAX_START_SECONDS
+from novacron.vm.qemu.guest import MAX_START_SECONDS, Guest
 from novacron.vm.spec import Vm
 from novacron.vm.storage.backup_chains import check_not_halted
 
@@ -119,6 +121,7 @@ class VmPowerCommands:
         self._stalled = stalled
         self._disk_guard = disk_guard
         self._inventory = host.inventory
+        self._admission = host.admission
         self._power = host.power
         self._tasks = host.tasks
         self._overlays = overlays
@@ -130,13 +133,73 @@ class VmPowerCommands:
     async def start(self, request: OfVm, caller: str) -> Task:
         vm = self._inventory.get(request.vm)
         ahead = self._tasks.active(vm.id)
-        if all(task.kind != StopTask.KIND for task in ahead):
-            await self._power.check_no_qemu(vm)
+        await self._check_stopped(vm)
         # The deadline includes the time in the queue, and a guest may get an hour to shut down.
         deadline = None if ahead else scaled_seconds(START_DEADLINE_SECONDS, vm.memory_bytes)
         return await self._enqueue_power_task(
             StartTask(id=vm.id), vm, caller, deadline_seconds=deadline
         )
+
+    async def _check_stopped(self, vm: Vm) -> None:
+        if all(task.kind != StopTask.KIND for task in self._tasks.active(vm.id)):
+            await self._power.check_no_qemu(vm)
+
+    def plan_start(self, request: OfVm) -> Change:
+        vm = self._inventory.get(request.vm)
+
+        async def check() -> None:
+            await self._check_stopped(vm)
+            await self._power.check_start(vm)
+
+        return Change(edited=[_as_started(vm)], check=check)
+
+    def plan_stop(self, request: StopVm) -> Change:
+        vm = self._inventory.get(request.vm)
+        has_qemu = self._power.state(vm.id).has_qemu
+
+        async def check() -> None:
+            if request.force:
+                self._check_no_handover(vm.id)
+            elif has_qemu:
+                check_not_handed_over(vm)
+
+        return Change(
+            edited=[vm.model_copy(update={"wanted": "stopped"})],
+            power={vm.id: "stops"} if has_qemu else {},
+            check=check,
+        )
+
+    def plan_restart(self, request: RestartVm) -> Change:
+        vm = self._inventory.get(request.vm)
+        if not self._power.state(vm.id).has_qemu:
+            return Change(edited=[_as_started(vm)], check=partial(self._power.check_start, vm))
+        check = partial(self._check_restart, vm)
+        return Change(edited=[_as_started(vm)], power={vm.id: "restarts"}, check=check)
+
+    async def _check_restart(self, vm: Vm) -> None:
+        """Raise VmError if the running *vm* could not start again."""
+        try:
+            await self._power.check_start(vm)
+        except VmError as exc:
+            if isinstance(exc, VmCapacityError):
+                migration = (
+                    f"migrate it to a node with room: novacron vm migrate {vm.name} --to NODE"
+                )
+                exc.remedy = f"{exc.remedy}; or {migration}"
+            exc.remedy = "; ".join(filter(None, (f"{vm.name} was not stopped", exc.remedy)))
+            raise
+
+    def plan_pause(self, request: OfVm) -> Change:
+        async def check() -> None:
+            self._power.guest_of(self._inventory.get(request.vm))
+
+        return Change(check=check)
+
+    def plan_resume(self, request: OfVm) -> Change:
+        async def check() -> None:
+            self._guest_to_resume(self._inventory.get(request.vm))
+
+        return Change(check=check)
 
     async def stop(self, request: StopVm, caller: str) -> Task:
         vm = self._inventory.get(request.vm)
@@ -154,6 +217,9 @@ class VmPowerCommands:
 
     async def resume(self, request: OfVm) -> None:
         vm = self._inventory.get(request.vm)
+        await self._stalled.resume(vm, self._guest_to_resume(vm))
+
+    def _guest_to_resume(self, vm: Vm) -> Guest:
         guest = self._power.guest_of(vm)
         check_not_handed_over(vm)
         check_not_halted(vm, f"cannot resume {vm.name}")
@@ -164,7 +230,7 @@ class VmPowerCommands:
                 remedy="wait for the migration: novacron task list",
             )
         self._disk_guard.check_may_resume(vm)
-        await self._stalled.resume(vm, guest)
+        return guest
 
     async def _enqueue_power_task(
         self,
@@ -208,7 +274,12 @@ class VmPowerCommands:
 
     async def _run_restart_task(self, context: TaskContext, restart: RestartTask) -> None:
         vm = self._inventory.get(restart.id)
-        async with self._undo_on_cancel(context, vm):
+        async with contextlib.AsyncExitStack() as stack:
+            if self._power.state(vm.id).has_qemu:
+                await self._check_restart(vm)
+                # Or another VM could take its room between the stop and the start.
+                stack.enter_context(self._admission.reserving(self._power.at_committed_size(vm)))
+            await stack.enter_async_context(self._undo_on_cancel(context, vm))
             await self._shut_down_vm(
                 context, vm, force=restart.force, timeout_seconds=RESTART_SHUTDOWN_SECONDS
             )
@@ -316,3 +387,7 @@ class VmPowerCommands:
             await self._inventory.modify(
                 vm.id, lambda current: current.model_copy(update={"wanted": desired_state}), commit
             )
+
+
+def _as_started(vm: Vm) -> Vm:
+    return vm.model_copy(update={"wanted": "running", "restart_needed": False})

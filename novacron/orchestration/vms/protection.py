@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from novacron.orchestration.host.inventory import protected_error
 from novacron.parsing.text import format_size
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
@@ -16,11 +17,7 @@ if TYPE_CHECKING:
 def check_unprotected(vm: Vm, action: str) -> None:
     """Raise VmConflictError if *vm* is protected; call at submission and when the task runs."""
     if vm.protect:
-        raise VmConflictError(
-            f"cannot {action}",
-            why=f"{vm.name} is protected",
-            remedy=f"remove the protection first: novacron vm edit {vm.name} --no-protect",
-        )
+        raise protected_error(vm, action)
 
 
 def may_have_written(view: responses.LiveImportView, *, is_running: bool) -> bool:

@@ -17,6 +17,7 @@ from novacron.orchestration.host.costs import (
     cost_of_new_vm,
 )
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.hooks import Replaced
 from novacron.orchestration.vms.lifetimes import lifetime_record
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.protection import check_no_import_writes, check_unprotected
@@ -151,10 +152,14 @@ class VmProvisioner:
         host.tasks.register(DeleteTask, self._run_delete_task)
         host.tasks.register_undo(UndoCreate, self._undo_create)
 
-    async def admit(self, plan: CreatePlan) -> AdmittedPlan:
+    async def admit(self, plan: CreatePlan, replaced: Replaced | None = None) -> AdmittedPlan:
         """Raise VmError unless this node can carry out *plan* now. Reserves nothing."""
         await self._admission.admit(
-            plan.vm, Purpose.CREATE, runs=plan.start, shared_images=plan.shared_images
+            plan.vm,
+            Purpose.CREATE,
+            runs=plan.start,
+            shared_images=plan.shared_images,
+            replaced=replaced,
         )
         return AdmittedPlan(plan)
 

@@ -197,31 +197,59 @@ class VmService:
             vm, caller=caller, force=request.force, trash=request.trash
         )
 
+    async def plan_edit(self, request: EditVm) -> Change:
+        request = self._with_full_name(request)
+        before = self._inventory.get(request.vm)
+        after = apply_edit(before, request, self._inventory)
+
+        async def check() -> None:
+            _, admitted = await self._admit_edit(await self._with_checked_cpu_model(request))
+            await self._reservations.check_free(admitted)
+
+        has_qemu = self._power.state(before.id).has_qemu
+        if not (has_qemu and await self.growth.leaves_restart(before, after)):
+            return Change(edited=[after], check=check)
+        waiting = after.model_copy(update={"restart_needed": True})
+        return Change(edited=[waiting], power={after.id: "needs_restart"}, check=check)
+
+    def _with_full_name(self, request: EditVm) -> EditVm:
+        if request.name is None:
+            return request
+        name = name_beside(self._inventory.get(request.vm).name, request.name)
+        return request.model_copy(update={"name": name})
+
+    async def _with_checked_cpu_model(self, request: EditVm) -> EditVm:
+        if request.cpu_model is None:
+            return request
+        model = await checked_cpu_model(self._hypervisor, request.cpu_model)
+        return request.model_copy(update={"cpu_model": model})
+
+    async def _admit_edit(self, request: EditVm) -> tuple[Vm, Vm]:
+        """Return the VM before and after the edit. Raises VmError, and reserves nothing."""
+        await self._claims.wait_turn(Use.EDIT, request.vm)
+        before = self._inventory.get(request.vm)
+        conditions.check("VM", before)  # It is saved only if the record is still this one.
+        self._check_no_active_task(before)
+        after = apply_edit(before, request, self._inventory)
+        await self._admission.admit(after, Purpose.EDIT, before=before)
+        if self._power.state(before.id).has_qemu:
+            check_same_models(before, after)
+            if request.cpus or request.memory_bytes:
+                await self.growth.check_capacity(after)
+        return before, after
+
     async def edit(self, request: EditVm, caller: str = "") -> responses.Vm:
         """Change a VM's spec, grow its guest if it can, and return the VM's details.
 
         Raises VmError, with nothing changed.
         """
-        vm = self._inventory.get(request.vm)
-        id = vm.id
+        id = self._inventory.get(request.vm).id
         resizes = bool(request.cpus or request.memory_bytes)
-        if request.name is not None:
-            request = request.model_copy(update={"name": name_beside(vm.name, request.name)})
-        if request.cpu_model is not None:
-            model = await checked_cpu_model(self._hypervisor, request.cpu_model)
-            request = request.model_copy(update={"cpu_model": model})
+        request = await self._with_checked_cpu_model(self._with_full_name(request))
         while True:
-            await self._claims.wait_turn(Use.EDIT, id)
-            before = self._inventory.get(id)
-            conditions.check("VM", before)  # It is saved only if the record is still this one.
-            self._check_no_active_task(before)
-            after = apply_edit(before, request, self._inventory)
-            await self._admission.admit(after, Purpose.EDIT, before=before)
-            if self._power.state(id).has_qemu:
-                check_same_models(before, after)
-                if resizes:
-                    await self.growth.check_capacity(after)
-            if request.eject and (guest := self._power.state(id).guest) is not None:
+            before, after = await self._admit_edit(request)
+            guest = self._power.state(id).guest if request.eject else None
+            if guest is not None:
                 if conditions.is_conditional("VM"):
                     raise VmInvalidError(
                         f"cannot eject the ISO of the running VM {before.name} with If-Match",
@@ -229,15 +257,17 @@ class VmService:
                         remedy="eject it with POST /vms/VM/cdroms/DRIVE, which takes If-Match",
                     )
                 await guest.wait_connected(START_TIMEOUT_SECONDS)
-                await hot_plug.eject(self._hypervisor, guest, before)
             with contextlib.suppress(_ConcurrentEditError):
                 async with (
                     self._admission.claiming(after, Purpose.EDIT),
                     self._reservations.editing(before, after) as after,
                 ):
-                    await self._inventory.modify(
-                        id, partial(self._apply_if_unchanged, before, after)
-                    )
+                    apply = partial(self._apply_if_unchanged, before, after)
+                    if guest is not None:
+                        # Last, since it cannot be undone: the name, quota and ports are reserved.
+                        apply(self._inventory.get(id))
+                        await hot_plug.eject(self._hypervisor, guest, before)
+                    await self._inventory.modify(id, apply)
                 break
         saved = self._inventory.get(id)
         # A start that began during the write has read the old spec.

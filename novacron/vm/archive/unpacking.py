@@ -92,11 +92,18 @@ async def unpack(
 async def preview(pools: Pools, spec: bytes, pool: PoolChoice, id: str) -> tuple[Vm, Vm]:
     """Return the VM of a ``machine.json``, and the same in the pools that it would get here."""
     vm, origins = await trio.to_thread.run_sync(decode_vm_spec_json, spec, "the archive")
+    return vm, await preview_pools(pools, vm, origins, pool, id)
+
+
+async def preview_pools(
+    pools: Pools, vm: Vm, origins: Mapping[str, ImageOrigin], pool: PoolChoice, id: str
+) -> Vm:
+    """Return the *vm* of an archive or a backup in the pools that it would get here."""
     members = [*map(disk_member_name, registry.writable_disks(vm)), *media_member_names(vm)]
     sizes, sums = dict.fromkeys(members, 0), dict.fromkeys(members, "0" * 64)
     contents = Contents(vm, sizes, sums, origins, clock.wall())
     layout = await choose_pools(pools, pool, contents, vm.name, 0)
-    return vm, relocate_vm(contents, layout, id, "the archive", id)[0]
+    return relocate_vm(contents, layout, id, "the archive", id)[0]
 
 
 class _ArchiveIndex(Record):

@@ -39,7 +39,9 @@ def growth_bytes(pools: Pools, disk: Disk, size_bytes: int) -> int:
     return max(0, then - now)
 
 
-async def require_room(pools: Pools, disks: Iterable[Disk], what: str) -> None:
-    """Raise VmCapacityError unless a new volume for each of *disks* fits, all together."""
-    for name, size_bytes in sorted(by_pool(pools, disks).items()):
+async def require_room(
+    pools: Pools, disks: Iterable[Disk], what: str, freed: Iterable[Disk] = ()
+) -> None:
+    """Raise VmCapacityError unless new volumes for all *disks* fit, once the *freed* are deleted."""
+    for name, size_bytes in sorted((by_pool(pools, disks) - by_pool(pools, freed)).items()):
         await pools.require_space(pools.get(name), size_bytes, what, staged=False)

@@ -112,6 +112,8 @@ BACKUPS = {name for name in ROWS if name.startswith("backup.")}
 
 def _effects(plan: dict[str, Any] | None) -> list[tuple[str, ...]]:
     effects = plan["effects"] if plan else []
+    # Only a dry run waits to learn where a new VM would be, and what it would get.
+    effects = [one for one in effects if one["outcome"] != "begins"]
     return [(one["vm"], one["outcome"], one["kind"], one["subject"]) for one in effects]
 
 
@@ -373,6 +375,7 @@ async def vms(call: Rest) -> None:
     await call("vm.create.plan", **web)
     await call("vm.import.plan", descriptor="name: db\nsata0: local:vm-100-disk-0")
     await call.task("vm.create", **web)
+    assert (await call("plan.vm.replace", vm="web", **web))["refusal"] is None
     id = (await call("vm.edit", vm="web", cpus=2))["id"]
     await call.task("vm.snapshot", vm="web", name="before")
     assert (await call("vm.snapshot.read", vm="web", snapshot="before"))["current"]

@@ -29,7 +29,16 @@ _BY_MODULE: Final = {
     "sites": """
         site.protect site.unprotect site.discard site.edit site.revoke site.switch site.migrate""",
     "vms": """
-        vm.delete""",
+        vm.create vm.edit vm.delete vm.start vm.stop vm.restart vm.pause vm.resume vm.migrate
+        vm.recover vm.import.cancel""",
+    "storage": """
+        vm.disk.add vm.disk.resize vm.disk.move vm.disk.limit vm.disk.remove vm.cdrom.change
+        vm.firmware.change vm.snapshot vm.snapshot.delete vm.restore vm.revert trash.restore
+        trash.purge""",
+    "restores": "backup.restore backup.replace",
+    "nics": """
+        vm.nic.add vm.nic.edit vm.nic.remove vm.firewall.edit vm.firewall.add vm.firewall.remove
+        vm.firewall.rule.remove""",
 }
 """The class ``Changes`` of each of these modules has a method for each operation, as ``vm_delete``.
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,6 +23,7 @@ from novacron.errors import (
     TransientError,
     UnavailableError,
 )
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.promises.component import Promises
 from novacron.pacing.timeouts import hang_timeout
 
@@ -28,7 +31,6 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Operation
-    from novacron.orchestration.host.promises import Change
 
 log = logging.getLogger("novacron.api")
 
@@ -38,13 +40,23 @@ MAX_DELAY_SECONDS: Final = hang_timeout(5.0)
 
 class Planning(Group):
     async def dry_run(self, operation: Operation, caller: Caller, request: Any) -> responses.Plan:
+        return await self.dry_run_of(partial(self._describe, operation, caller, request), caller)
+
+    async def dry_run_of(
+        self, describe: Callable[[], Awaitable[Change]], caller: Caller
+    ) -> responses.Plan:
         """Raises, like the operation, if the caller is denied or something named does not exist."""
         plan = _empty_plan()
         try:
-            change = await self._describe(operation, caller, request)
+            change = await describe()
             plan = await self._plan(change, caller, is_dry_run=True)
             if change.check is not None:
                 await change.check()
+            if change.refine is not None:
+                found = await change.refine()
+                if not isinstance(found, Change):
+                    return found
+                plan = await self._plan(found, caller, is_dry_run=True)
         except (DeniedError, NotFoundError):
             raise
         except NovaCronError as exc:

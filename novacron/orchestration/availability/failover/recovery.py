@@ -35,6 +35,7 @@ from novacron.orchestration.frame.controller import WHOLE, Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.locks import locked_volume
+from novacron.orchestration.host.promises import Change, Loss
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.nodes.vm_catalog.records import (
     TAKEOVERS,
@@ -172,20 +173,15 @@ class VmRecovery:
         """Validate a recovery request and queue its task. A refusal changes nothing."""
         vm = self._inventory.vms.get(id)
         if vm is not None and not await self._ownership.new_owner_name(id):
-            is_to_start = request.node_is_off and request.start and not request.forget
-            wait = self._power.state(id).failover_wait
-            if not (is_to_start and wait and wait.kind == "watchdog"):
-                raise _node_is_up_error(vm.name, self._own.name, "that node is up")
-            await self._end_wait_for_watchdog(vm)
+            self._late_writes.confirm_off(id, await self._host_said_off(vm, request))
             # Without the assertion, which would apply to the VM's next host if the task resumed.
             return await self._tasks.enqueue(
                 RecoverTask(id=id), vm.name, caller=caller, holds=[id], resumes=True
             )
         if request.forget:
-            record, _ = await self._read_catalog_record(id)
-            await self._check_nodes_down(id, record, confirmed=request.node_is_off)
+            record = await self._check_forget(id, request)
             return await self._tasks.enqueue(ForgetTask(id=id), record.name, caller=caller)
-        arguments = RecoverTask(id=id, node_is_off=request.node_is_off, start=request.start)
+        arguments = _recover_arguments(id, request)
         plan = await self._plan_recovery(arguments)
         if request.node_is_off:
             self._off_hosts[id] = plan.hosts
@@ -194,6 +190,38 @@ class VmRecovery:
         return await self._tasks.enqueue(
             arguments, plan.record.name, caller=caller, holds=[id], resumes=True
         )
+
+    def describe(self, id: VmId, request: RecoverVm) -> Change:
+        """Return what :meth:`submit` would change, by this node's copy of the VM's record."""
+        record, check = self._catalog.view().get(id), partial(self._check, id, request)
+        if record is None or id in self._inventory.vms:
+            return Change(check=check)
+        if request.forget:
+            loss = Loss(record.name, id, "vm", "", "its record, though not its files,")
+            return Change(vms={id: None}, removal="keeps", losses=[loss], check=check)
+        changes: dict[str, object] = {} if request.start else {"wanted": "stopped"}
+        losses = []
+        if record.replicated:
+            changes["snapshots"] = ()
+            title = "what it wrote after its replica's last round"
+            losses.append(Loss(record.name, id, "disk_content", "", title, to_trash=True))
+        # If its former node returns, that moves its disks and snapshots to the trash.
+        after = record.vm().model_copy(update=changes)
+        return Change(edited=[after], removal="trashes", losses=losses, check=check)
+
+    async def _check(self, id: VmId, request: RecoverVm) -> None:
+        vm = self._inventory.vms.get(id)
+        if vm is not None and not await self._ownership.new_owner_name(id):
+            await self._host_said_off(vm, request)
+        elif request.forget:
+            await self._check_forget(id, request)
+        else:
+            await self._plan_recovery(_recover_arguments(id, request))
+
+    async def _check_forget(self, id: VmId, request: RecoverVm) -> VmRecord:
+        record, _ = await self._read_catalog_record(id)
+        await self._check_nodes_down(id, record, confirmed=request.node_is_off)
+        return record
 
     async def _cluster_collections(self) -> Collections:
         """Return the record collections of the cluster state, such as the VM catalog."""
@@ -325,8 +353,12 @@ class VmRecovery:
                 )
             raise _node_is_up_error(vm["name"], one.node.name, "that node is up")
 
-    async def _end_wait_for_watchdog(self, vm: Vm) -> None:
-        """Believe that the host from which this node has taken *vm* is off, unless it shows life."""
+    async def _host_said_off(self, vm: Vm, request: RecoverVm) -> str:
+        """Return the node whose watchdog the local *vm* waits for, unless that shows life."""
+        is_to_start = request.node_is_off and request.start and not request.forget
+        wait = self._power.state(vm.id).failover_wait
+        if not (is_to_start and wait and wait.kind == "watchdog"):
+            raise _node_is_up_error(vm.name, self._own.name, "that node is up")
         node = self._late_writes.awaited_host(vm.id)  # The wait may end during the query.
         up = [one for one in await self._neighbours.query_all() if one.state != "silent"]
         detector = self._detector()
@@ -339,7 +371,7 @@ class VmRecovery:
                 else "a host that has given the VM up, or one that had it earlier, may still write to its disks",
                 remedy="wait until the time that `novacron cluster status` shows",
             )
-        self._late_writes.confirm_off(vm.id, node)
+        return node
 
     async def _check_nodes_down(self, id: VmId, record: VmRecord, *, confirmed: bool) -> list[str]:
         """Return the ids of the VM's former nodes. Raises VmConflictError if one may be up."""
@@ -657,6 +689,10 @@ def _vm_fate_after_node_removal(id: str, record: VmRecord) -> responses.VmFate:
 def _peers_that_reach(node: str, up: Sequence[Neighbour]) -> str:
     """Return the names of the peers that can still reach *node*, comma-separated."""
     return ", ".join(one.node.name for one in up if one.host is not None and node in one.host.sees)
+
+
+def _recover_arguments(id: VmId, request: RecoverVm) -> RecoverTask:
+    return RecoverTask(id=id, node_is_off=request.node_is_off, start=request.start)
 
 
 def _node_is_up_error(name: str, node_name: str, why: str) -> VmConflictError:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.imports.sources.originals import Originals
 from novacron.orchestration.imports.sources.requests import CancelImport
 from novacron.orchestration.imports.sources.takeovers import TakeTask
@@ -80,6 +82,22 @@ class Cancellations:
 
     async def cancel(self, request: CancelImport, caller: str) -> Task:
         vm = self._inventory.get(request.vm)
+        preview = await self._check(vm, request)
+        arguments = CancelTask(
+            id=vm.id, discards_writes=request.discard_writes, preview={**preview}
+        )
+        return await self._tasks.enqueue(arguments, vm.name, caller=caller, resumes=True)
+
+    def plan_cancel(self, request: CancelImport) -> Change:
+        vm = self._inventory.get(request.vm)
+        self._describe(vm)
+        return Change(
+            vms={vm.id: None},
+            power={vm.id: "stops"} if self._power.state(vm.id).has_qemu else {},
+            check=partial(self._check, vm, request),
+        )
+
+    async def _check(self, vm: Vm, request: CancelImport) -> responses.ImportCancellation:
         preview = self._describe(vm)
         check_unprotected(vm, f"cancel the import of {vm.name}")
         if not request.discard_writes:
@@ -89,10 +107,7 @@ class Cancellations:
                 remedy = "to give that up, confirm with --yes, or set discard_writes"
                 what = f"cannot cancel the import of {vm.name}"
                 raise VmConflictError(what, why=exc.why, remedy=remedy) from None
-        arguments = CancelTask(
-            id=vm.id, discards_writes=request.discard_writes, preview={**preview}
-        )
-        return await self._tasks.enqueue(arguments, vm.name, caller=caller, resumes=True)
+        return preview
 
     async def _run(self, task: TaskContext, arguments: CancelTask) -> None:
         result = {**arguments.preview}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.availability.replication.component import VmReplication
@@ -13,6 +14,7 @@ from novacron.orchestration.storage.component import Storage
 
 if TYPE_CHECKING:
     from novacron.orchestration.host.hooks import HeldSiteCopy, RestoredVm
+    from novacron.orchestration.sites.protection.names import SiteVmNames
     from novacron.orchestration.sites.protection.wiring import ProtectionServices
 
 
@@ -33,6 +35,7 @@ class SiteProtection(Feature["ProtectionServices"]):
         super().__init__(orchestration, copies, storage, replication, nodes)
         self._promise(lambda services: services.copy_promises.of)
         orchestration.hooks.site_copies_on.provide(self._copies_on)
+        orchestration.hooks.site_vms_named.provide(lambda name: self._vm_names.named(name))
         orchestration.hooks.site_uses_of.provide(self._uses_of)
         orchestration.hooks.protections_lost_by.provide(self._protections_lost_by)
 
@@ -46,6 +49,12 @@ class SiteProtection(Feature["ProtectionServices"]):
             self._services_of(Storage),
             self._services_of(Nodes).neighbours,
         )
+
+    @cached_property
+    def _vm_names(self) -> SiteVmNames:
+        from novacron.orchestration.sites.protection.names import SiteVmNames
+
+        return SiteVmNames(self.context.cluster)
 
     def _copies_on(self, node: str) -> list[HeldSiteCopy]:
         """Like the two hooks below, it reads only records, so it works while the component is down."""

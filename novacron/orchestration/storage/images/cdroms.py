@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 from functools import partial
 
 import trio
 
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.storage.images.fetcher import ImageFetcher
 from novacron.orchestration.storage.images.requests import ChangeCdrom
 from novacron.orchestration.vms.overlays import Overlays
@@ -17,7 +19,7 @@ from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
 from novacron.vm.devices.cdrom import cdrom_disk, with_iso, without_iso
 from novacron.vm.devices.registry import cdrom_drives
-from novacron.vm.errors import VmNotFoundError
+from novacron.vm.errors import VmError, VmNotFoundError
 from novacron.vm.live import hot_plug, iso_change
 from novacron.vm.spec import Disk, Hardware, Image, Vm
 
@@ -54,6 +56,7 @@ class Cdroms:
         self._hypervisor = host.hypervisor
         self._admission = host.admission
         self._tasks = host.tasks
+        self._power = host.power
         self._overlays = overlays
         self._fetcher = fetcher
         # Idle, because it may wait for the task that receives the image.
@@ -68,14 +71,42 @@ class Cdroms:
             arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
         )
 
+    def plan_change(self, request: ChangeCdrom) -> Change:
+        """Only a dry run looks for an ISO that this node lacks."""
+        vm = self._inventory.get(request.vm)
+
+        async def with_iso_found() -> Change:
+            iso = (
+                await self._fetcher.describe_image(request.iso, "iso", vm.pool)
+                if request.iso
+                else None
+            )
+            is_running = self._power.state(vm.id).has_qemu
+            drive = await self._admit(vm, request.drive.lower(), iso, is_running=is_running)
+            return Change(edited=[_with_drive(drive, vm)])
+
+        if request.iso:
+            # Its pool decides whether the VM can still fail over.
+            with contextlib.suppress(VmError):
+                iso = self._inventory.image(request.iso, ("iso",))
+                drive = _changed_drive(vm, vm, request.drive.lower(), iso, may_add=True)
+                return Change(edited=[_with_drive(drive, vm)], refine=with_iso_found)
+        return Change(refine=with_iso_found)
+
+    async def _admit(self, vm: Vm, name: str, iso: Image | None, *, is_running: bool) -> Disk:
+        # QEMU keeps a drive that was removed from the spec.
+        hardware = await self._hypervisor.hardware(vm) if is_running else vm
+        drive = _changed_drive(vm, hardware, name, iso, may_add=not is_running)
+        await self._admission.admit(
+            _with_drive(drive, vm), Purpose.EDIT, before=vm, shared_images=[iso] if iso else ()
+        )
+        return drive
+
     async def _run_change_task(self, context: TaskContext, arguments: ChangeCdromTask) -> None:
         iso = await self._local_iso(context, arguments)
         guest = await self._overlays.reconciled_guest(arguments.id)
         vm = self._inventory.get(arguments.id)
-        # QEMU keeps a drive that was removed from the spec.
-        hardware = vm if guest is None else await self._hypervisor.hardware(vm)
-        drive = _changed_drive(vm, hardware, arguments.drive, iso, may_add=guest is None)
-        await self._admission.admit(_with_drive(drive, vm), Purpose.EDIT, before=vm)
+        drive = await self._admit(vm, arguments.drive, iso, is_running=guest is not None)
         with trio.CancelScope(shield=True):
             if guest is not None and iso is not None:
                 await iso_change.insert(self._hypervisor, self._pools, guest, vm, drive)

@@ -138,9 +138,13 @@ class ImageFetcher:
 
     async def required_images(self, request: CreateVm) -> dict[ImageKey, HeldImage]:
         """Return the images of a new VM. Raises VmNotFoundError, VmInvalidError."""
+        images = await self.records(request)
+        return {key: _image_report_entry(image) for key, image in images.items()}
+
+    async def records(self, request: CreateVm) -> dict[ImageKey, Image]:
+        """Like :meth:`required_images`, as whichever node has them records them."""
         return {
-            key: _image_report_entry((await self._find_image_copies(*key))[0].image)
-            for key in _named_images(request)
+            key: (await self._find_image_copies(*key))[0].image for key in _named_images(request)
         }
 
     async def root_disk_bytes(self, request: CreateVm) -> int:
@@ -182,6 +186,15 @@ class ImageFetcher:
         located = await self._locate([(reference, kind)], pool)
         await self.register(located.shared_images)
         return located.references[reference, kind], next(iter(located.sources), None)
+
+    async def describe_image(self, reference: str, kind: str, pool: str) -> Image:
+        """Return the record that :meth:`locate_image` leads to, and change nothing."""
+        located = await self._locate([(reference, kind)], pool)
+        known = {image.id: image for image in located.shared_images} | {**self._inventory.images}
+        if image := known.get(located.references[reference, kind]):
+            return image
+        copy = (await self._find_image_copies(reference, kind))[0]
+        return copy.image.model_copy(update={"pool": LOCAL})
 
     async def register(self, shared_images: Iterable[Image]) -> None:
         """Add images that were located in shared pools to this node's inventory."""
