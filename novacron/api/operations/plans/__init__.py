@@ -84,7 +84,7 @@ def _dry_run_of(operation: Operation, services: Services) -> Operation:
 async def _plan(services: Services, operation: Operation, caller: Caller, request: Any) -> Response:
     from novacron.api.operations.plans.planning import Planning
 
-    return await Planning(services).dry_run(operation, caller, request)
+    return await Planning(services, PLANNED[operation.name]).dry_run(operation, caller, request)
 
 
 async def _plan_and_change(
@@ -92,6 +92,8 @@ async def _plan_and_change(
 ) -> Response:
     from novacron.api.operations.plans.planning import Planning
 
-    plan = await Planning(services).before_change(operation, caller, request)
+    plan = await Planning(services, PLANNED[operation.name]).before_change(
+        operation, caller, request
+    )
     response = await operation.handler(caller, request)
     return response if plan is None else {**response, "plan": plan}

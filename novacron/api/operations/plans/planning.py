@@ -12,7 +12,6 @@ import trio
 
 from novacron.api.errors import StreamInvalidError
 from novacron.api.operations.operation import Group
-from novacron.api.operations.plans import PLANNED
 from novacron.errors import (
     ConflictError,
     DeniedError,
@@ -30,7 +29,7 @@ from novacron.pacing.timeouts import hang_timeout
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
-    from novacron.api.operations.operation import Operation
+    from novacron.api.operations.operation import Operation, Services
 
 log = logging.getLogger("novacron.api")
 
@@ -39,6 +38,12 @@ MAX_DELAY_SECONDS: Final = hang_timeout(5.0)
 
 
 class Planning(Group):
+    """*module* is the one of this package that describes the call's change."""
+
+    def __init__(self, services: Services, module: str) -> None:
+        super().__init__(services)
+        self._module = module
+
     async def dry_run(self, operation: Operation, caller: Caller, request: Any) -> responses.Plan:
         return await self.dry_run_of(partial(self._describe, operation, caller, request), caller)
 
@@ -92,7 +97,7 @@ class Planning(Group):
         return plan if plan["effects"] or plan["unknown"] or plan["notes"] else None
 
     async def _describe(self, operation: Operation, caller: Caller, request: Any) -> Change:
-        changes = import_module(f"{__package__}.{PLANNED[operation.name]}").Changes(self._services)
+        changes = import_module(f"{__package__}.{self._module}").Changes(self._services)
         change: Change = await getattr(changes, operation.name.replace(".", "_"))(caller, request)
         return change
 
