@@ -167,7 +167,7 @@ def promise_about(
     if other is None:
         option = {"start_order": "after"}.get(kind, kind.replace("_", "-"))
         remedy = f"restore or create {name}, or change `novacron vm edit {vm.name} --{option}`"
-        promise = promise._replace(why=f"there is no VM {name}", remedy=remedy)
+        promise = promise._replace(why=f"there is no VM {name}", remedy=remedy, is_suspended=True)
     return promise, other
 
 

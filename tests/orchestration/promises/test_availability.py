@@ -87,6 +87,7 @@ async def test_fail_over_needs_shared_files_and_a_host_that_fits(cluster, monkey
         await b.parts.admission.cordon.set("the repair of a secret")
         await share_reports(a)
         assert "b: node is cordoned;" in (await checked(a, db))["failover"].why
+        assert await planned(a, changed(db, disks=local)) == {("db", "ends", "failover")}
         await a.stop()
         await b.parts.neighbours.query_all()
         assert (await checked(b, db))["failover"].why.startswith("a is unreachable")

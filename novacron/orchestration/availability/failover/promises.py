@@ -70,7 +70,7 @@ class FailoverPromises:
         )
         if why := self._why_unable(scene, vm, now):
             remedy = "keep all its files in shared pools, or only in local ones with --replicate"
-            return [promise._replace(why=why, remedy=remedy)]
+            return [promise._replace(why=why, remedy=remedy, is_suspended=True)]
         if why := self._why_exposed(scene, vm, now, listed):
             return [promise._replace(why=why, remedy=_SEE_STATUS)]
         if spec.replicate_seconds and spec.wanted != "running":

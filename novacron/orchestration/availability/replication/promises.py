@@ -23,11 +23,11 @@ class ReplicaPromises:
             return []
         promise = Promise("replica", "its replica", terms=f"every {format_span(seconds)}")
         if removed := owned_pools(vm.spec).intersection(scene.change.removed_pools):
-            return [promise._replace(why=f"pool {min(removed)} is removed")]
+            return [promise._replace(why=f"pool {min(removed)} is removed", is_suspended=True)]
         try:
             check_replicable(vm.spec, self._pools.all())
         except VmConflictError as exc:
-            return [promise._replace(why=exc.what, remedy=exc.remedy)]
+            return [promise._replace(why=exc.what, remedy=exc.remedy, is_suspended=True)]
         others = {one.node.id for one in self._nodes.neighbours.cached()}
         if not others.difference(scene.change.removed_nodes):
             remedy = "add one with `novacron cluster add`"
