@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+import trio
+
 from novacron.observe import Gauge
-from novacron.orchestration.frame.controller import Controller
+from novacron.orchestration.frame.controller import WHOLE, Controller
 from novacron.orchestration.frame.watches import watch_events
 from novacron.orchestration.host import Host
 from novacron.orchestration.promises.checker import PromiseChecker
@@ -14,6 +16,9 @@ from novacron.units import VmId
 GATHER_SECONDS: Final = 1.0
 RESYNC_SECONDS: Final = 60.0
 """Other nodes, cluster records and the time end promises without an event here."""
+VMS_PER_TURN: Final = 20
+PAUSE_SECONDS: Final = 0.05
+"""A pass over thousands of VMs must not slow the requests down."""
 
 BROKEN: Final = Gauge(
     "novacron_vm_promise_broken",
@@ -35,11 +40,18 @@ class PromiseMetrics:
         """The labels of each VM's series. Its name may have changed since."""
         self.controller = Controller(
             "check the promises to VMs",
-            self.update,
-            keys=lambda: {*host.inventory.vms, *self._shown},
+            self._reconcile,
             watches=[watch_events(host.events, "vm", gather_seconds=GATHER_SECONDS)],
             resync=RESYNC_SECONDS,
+            workers=2,
         )
+
+    async def _reconcile(self, key: str) -> None:
+        ids = {*self._inventory.vms, *self._shown} if key == WHOLE else [VmId(key)]
+        for count, id in enumerate(ids, 1):
+            await self.update(id)
+            if count % VMS_PER_TURN == 0:
+                await trio.sleep(PAUSE_SECONDS)
 
     async def update(self, id: VmId) -> None:
         scene, broken = self._checker.scene(), set[tuple[str, str]]()
