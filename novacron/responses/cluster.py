@@ -8,6 +8,7 @@ from novacron.responses.node import MemberView
 from novacron.responses.plans import Planned, VmPromises
 from novacron.responses.tasks import Task
 from novacron.responses.vms import VmSummary
+from novacron.units import VmId
 
 Status = Annotated[
     Literal["up", "unknown", "older"],
@@ -164,7 +165,7 @@ class VmFate(TypedDict):
 class VmForecast(TypedDict):
     """The predicted outcome for a fail-over VM if its node were lost."""
 
-    id: str
+    id: VmId
     name: str
     restarts_on: Annotated[str | None, "The VM's new node; null if there is none."]
     why: Annotated[str, "Why no node could restart the VM; otherwise empty."]

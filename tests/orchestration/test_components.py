@@ -404,8 +404,9 @@ async def test_a_hook_tells_a_feature_that_is_not_needed_yet_from_one_that_is_do
         with pytest.raises(VmUnavailableError, match="backups"):
             await hooks.live_restores.use()
         assert hooks.schedule_names() == []
-        for name, hook in vars(hooks).items():
-            assert hook.is_down == (name == "live_restores")
+        named = {name: hook for name, hook in vars(hooks).items() if name != "promises"}
+        for name, hook in (named | hooks.promises).items():
+            assert hook.is_down == (name in ("live_restores", "backups"))
             assert hook.is_down or await hook.use() is not None
 
 

@@ -121,7 +121,7 @@ def _outcomes(
 ) -> dict[VmId, FailoverOutcome]:
     """The obstacles may name the hosts' files, and the reasons for their cordons."""
     return {
-        VmId(vm["id"]): FailoverOutcome(
+        vm["id"]: FailoverOutcome(
             vm["restarts_on"] or "", _HIDDEN_OBSTACLE if for_member and vm["why"] else vm["why"]
         )
         for loss in losses

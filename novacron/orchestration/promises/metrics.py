@@ -46,8 +46,8 @@ class PromiseMetrics:
             workers=2,
         )
 
-    async def _reconcile(self, key: str) -> None:
-        ids = {*self._inventory.vms, *self._shown} if key == WHOLE else [VmId(key)]
+    async def _reconcile(self, key: VmId) -> None:
+        ids = {*self._inventory.vms, *self._shown} if key == WHOLE else [key]
         for count, id in enumerate(ids, 1):
             await self.update(id)
             if count % VMS_PER_TURN == 0:

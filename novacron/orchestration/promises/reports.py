@@ -103,7 +103,8 @@ class PromiseReports:
                 outcomes = {id: (one.node, one.why) for id in ids if (one := forecast.get(id))}
                 request = PromisesRequest(ids=ids, forecast=outcomes)
                 response = await PROMISES.call(self._peers, node, request)
-                found.update(cast("dict[VmId, responses.VmPromises]", response.vms))
+                for id, report in response.vms.items():
+                    found[id] = cast("responses.VmPromises", report)
 
         _, failures = await ask_each(by_node, ask, limit_seconds=NODE_SECONDS)
         rest = [id for ids in by_node.values() for id in ids if id not in found]

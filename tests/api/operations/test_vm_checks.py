@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock
+
 import pytest
 
 from novacron.orchestration.frame.peers import UnknownRequestError
@@ -10,7 +12,7 @@ from novacron.orchestration.promises.component import Promises
 from novacron.orchestration.scheduler.component import Scheduling
 from tests.api.nodes import Node, Pair
 from tests.api.projects.teams import add_project, call, token
-from tests.api.vm_layer import create_vm
+from tests.api.vm_layer import create_vm, features
 from tests.waiting import until
 
 
@@ -108,3 +110,13 @@ async def test_all_nodes_are_checked_also_older_ones_and_members_see_only_their_
     assert with_older["unchecked"] == [
         "b runs an older release, so its VMs are judged by its last report"
     ]
+
+    pair.link.broken = True
+    without_b = await a.get("/cluster/vm-checks")
+    assert without_b["vms"] == checks["vms"]
+    assert "b is unreachable, so its VMs are judged by its last report" in without_b["unchecked"]
+    # The broken link leaves the session open, which a lost node's does not stay.
+    stranded = (await features(a)).stranded
+    monkeypatch.setattr(stranded, "find", AsyncMock(return_value=web["id"]))
+    shown = await a.get("/vms/shop_web")
+    assert (shown["stranded"], shown["promises"]) == (True, checks["vms"][2]["promises"])
