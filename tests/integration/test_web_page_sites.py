@@ -116,7 +116,7 @@ def move_out_of_a_schedule(browser: Browser, main: LocalNode) -> None:
     browser.wait_for_text("No protection covers this VM")
     browser.click("Edit")
     submit(browser, "Save", {"Name": "default_spare"})
-    dismiss(browser, "spare gets no more backups by schedule shop_own")
+    dismiss(browser, "spare loses its backups by schedule shop_own")
     visit(browser, "Audit log")
     browser.wait_for_text("shop_spare to spare", "main")
     visit(browser, "Sites")

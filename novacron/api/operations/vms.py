@@ -135,19 +135,12 @@ class VmOperations(Group):
         scheduler = (await self._use(Scheduling)).scheduler
         if request.name is None:
             return await scheduler.edit(request, str(caller))
-        from novacron.orchestration.backups.schedule_notes import notes_on_move
-
         before = self._host.inventory.get(request.vm)
-        vm, cluster = (
-            await scheduler.edit(request, str(caller)),
-            self._orchestration.context.cluster,
-        )
-        notes = notes_on_move(cluster, before.id, before.name, vm["name"], vm.get("tags", ()))
+        vm = await scheduler.edit(request, str(caller))
         if (file := before.managed_by.get(before.id)) and not vm.get("managed_by"):
-            notes.append(
-                f"{vm['name']} no longer belongs to the apply file {file}; remove it there, or the file creates a new {before.name}"
-            )
-        return {**vm, "notes": [*vm.get("notes", ()), *notes]} if notes else vm
+            note = f"{vm['name']} no longer belongs to the apply file {file}; remove it there, or the file creates a new {before.name}"
+            vm["notes"] = [*vm.get("notes", ()), note]
+        return vm
 
     @operation("vm.delete", "DELETE /vms/{vm}")
     @members("vm:vm force trash")

@@ -38,8 +38,8 @@ async def test_its_new_name_finds_them_only_for_those_who_may_use_both_projects(
 
     name = f"{project}_web"
     ends, stays = (await call(node, "PATCH", "/vms/blog_web", {"name": name}))["notes"]
-    assert "schedule blog_nightly, and no other schedule covers it" in ends
-    assert "made in project blog stay there" in stays
+    assert ends == "blog_web loses its backups by schedule blog_nightly"
+    assert stays.endswith("its backup in vault: its last backup belongs to another project")
     [listed] = (await node.get("/backup-schedules"))["schedules"]
     assert f"moved to project {project}" in listed["problems"][0]
 

@@ -7,13 +7,14 @@ Every boot imports this module, but none of the package's others.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Final
 
 from novacron.api.operations.operation import Operation, Response, Services
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
 
 NAME_PREFIX: Final = "plan."
@@ -96,4 +97,18 @@ async def _plan_and_change(
         operation, caller, request
     )
     response = await operation.handler(caller, request)
-    return response if plan is None else {**response, "plan": plan}
+    if plan is None:
+        return response
+    if operation.name == "vm.edit" and request.name is not None:
+        response = _with_losses_as_notes(response, plan)
+    return {**response, "plan": plan}
+
+
+def _with_losses_as_notes(vm: Mapping[str, Any], plan: responses.Plan) -> Response:
+    """Clients of release 290191266 know no plans, and print only the notes of a moved VM."""
+    notes = [
+        effect["text"]
+        for effect in plan["effects"]
+        if effect["outcome"] == "ends" and effect["kind"] in ("schedule", "backup", "site_copy")
+    ]
+    return {**vm, "notes": [*notes, *vm.get("notes", ())]} if notes else vm

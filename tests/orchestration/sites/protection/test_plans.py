@@ -61,3 +61,24 @@ async def test_what_ends_with_a_protection_a_grant_a_copy_or_a_pairing(tmp_path)
         await until(lambda: has_left(main, "db"))
         plan = await main.call("PATCH", "plans/sites/dr", may_start=False)
         assert [one["text"] for one in plan["effects"]] == ["db loses its way back from site dr"]
+
+
+async def test_a_move_to_another_project_names_the_copies_that_end(tmp_path):
+    async with sites(tmp_path) as ([main], [dr]):
+        await grant([dr], projects=["shop", "store"])
+        for project in ("shop", "store", "lab"):
+            await main.call("POST", "projects", name=project, allows=["user-network"])
+        await create(main, "shop_db", tags=["prod"])
+        await create(main, "shop_web")
+        await main.call("POST", "site-protections", site="dr", tags=["prod"], project="shop")
+        await main.call("POST", "site-protections", site="dr", vms=["shop_web"])
+        await until(lambda: "store" in main.sites.peers("dr").status().granted.projects)
+
+        assert await planned(main, "PATCH", "vms/shop_web", name="store_web") == set()
+        ungranted = await planned(main, "PATCH", "vms/shop_web", name="lab_web")
+        assert ungranted == {("shop_web", "ends", "site_copy", "dr")}
+        for name in ("shop_db", "shop_web"):
+            await shown(main, "sent", name=name, state="ok")
+        await idle(main)
+        moved = await main.call("PATCH", "vms/shop_db", name="store_db")
+        assert moved["notes"] == ["shop_db loses its copies at site dr"]
