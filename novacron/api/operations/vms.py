@@ -115,7 +115,7 @@ class VmOperations(Group):
         from novacron.api.operations.plans.vms import Changes
 
         changes = Changes(self._services)
-        return await Planning(self._services).dry_run_of(
+        return await Planning(self._services).dry_run(
             lambda: changes.vm_replace(caller, request), caller
         )
 

@@ -60,7 +60,9 @@ def test_every_list_has_a_single_read() -> None:
 
 
 def test_whatever_a_path_can_change_it_can_read() -> None:
-    items = {shape(row.path) for row in OPERATIONS if row.path.endswith("}")}
+    items = {
+        shape(row.path) for row in OPERATIONS if row.path.endswith("}") and row.dry_run != "always"
+    }
     assert items - {shape(row.path) for row in READS} == CHANGED_BY_OTHER_PATH.keys()
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial, update_wrapper
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from novacron.api.operations.operation import Operation, Response, Services
@@ -16,6 +17,7 @@ from novacron.api.operations.operation import Operation, Response, Services
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
+    from novacron.orchestration.host.promises import Change
 
 NAME_PREFIX: Final = "plan."
 PATH_PREFIX: Final = "/plans"
@@ -82,10 +84,20 @@ def _dry_run_of(operation: Operation, services: Services) -> Operation:
     )
 
 
+async def _describe(
+    services: Services, operation: Operation, caller: Caller, request: Any
+) -> Change:
+    changes = import_module(f"{__name__}.{PLANNED[operation.name]}").Changes(services)
+    change: Change = await getattr(changes, operation.name.replace(".", "_"))(caller, request)
+    return change
+
+
 async def _plan(services: Services, operation: Operation, caller: Caller, request: Any) -> Response:
     from novacron.api.operations.plans.planning import Planning
 
-    return await Planning(services, PLANNED[operation.name]).dry_run(operation, caller, request)
+    return await Planning(services).dry_run(
+        partial(_describe, services, operation, caller, request), caller
+    )
 
 
 async def _plan_and_change(
@@ -93,9 +105,8 @@ async def _plan_and_change(
 ) -> Response:
     from novacron.api.operations.plans.planning import Planning
 
-    plan = await Planning(services, PLANNED[operation.name]).before_change(
-        operation, caller, request
-    )
+    describe = partial(_describe, services, operation, caller, request)
+    plan = await Planning(services).before_change(operation.name, describe, caller)
     response = await operation.handler(caller, request)
     if plan is None:
         return response

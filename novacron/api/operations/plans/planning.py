@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from functools import partial
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -29,7 +27,6 @@ from novacron.pacing.timeouts import hang_timeout
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
-    from novacron.api.operations.operation import Operation, Services
 
 log = logging.getLogger("novacron.api")
 
@@ -38,16 +35,7 @@ MAX_DELAY_SECONDS: Final = hang_timeout(5.0)
 
 
 class Planning(Group):
-    """*module* is the one of this package that describes the call's change."""
-
-    def __init__(self, services: Services, module: str) -> None:
-        super().__init__(services)
-        self._module = module
-
-    async def dry_run(self, operation: Operation, caller: Caller, request: Any) -> responses.Plan:
-        return await self.dry_run_of(partial(self._describe, operation, caller, request), caller)
-
-    async def dry_run_of(
+    async def dry_run(
         self, describe: Callable[[], Awaitable[Change]], caller: Caller
     ) -> responses.Plan:
         """Raises, like the operation, if the caller is denied or something named does not exist."""
@@ -75,7 +63,7 @@ class Planning(Group):
         return plan
 
     async def before_change(
-        self, operation: Operation, caller: Caller, request: Any
+        self, name: str, describe: Callable[[], Awaitable[Change]], caller: Caller
     ) -> responses.Plan | None:
         """Return None if the plan has nothing to say. No failure of it stops the change."""
         plan = unknown_plan(f"it took more than {MAX_DELAY_SECONDS:g} s")
@@ -83,11 +71,11 @@ class Planning(Group):
         async def make_plan() -> None:
             nonlocal plan
             try:
-                plan = await self._plan(await self._describe(operation, caller, request), caller)
+                plan = await self._plan(await describe(), caller)
             except NovaCronError as exc:
                 plan = unknown_plan(str(exc))
             except Exception:
-                log.exception("cannot plan %s", operation.name)
+                log.exception("cannot plan %s", name)
                 plan = unknown_plan("an unexpected error; see the node's log")
 
         # In a task of its own, so that it uses up neither the call's If-Match nor its key.
@@ -95,11 +83,6 @@ class Planning(Group):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(make_plan)
         return plan if plan["effects"] or plan["unknown"] or plan["notes"] else None
-
-    async def _describe(self, operation: Operation, caller: Caller, request: Any) -> Change:
-        changes = import_module(f"{__package__}.{self._module}").Changes(self._services)
-        change: Change = await getattr(changes, operation.name.replace(".", "_"))(caller, request)
-        return change
 
     async def _plan(
         self, change: Change, caller: Caller, *, is_dry_run: bool = False
