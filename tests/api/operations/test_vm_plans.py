@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.sites.copies.records import COPIES
 from novacron.vm.errors import VmConflictError
 from tests.api.nodes import Node, Pair
 from tests.api.vm_layer import MIB, SMALL_VM, add_disk_with_data, create_vm, done
+from tests.orchestration.sites.paired import paired_sites
+from tests.waiting import until
 
 
 async def send(node: Node, method: str, path: str, **body: Any) -> Any:
@@ -158,3 +162,21 @@ async def test_a_protected_vm_loses_a_disk_at_no_door(node: Node) -> None:
         assert "web is protected, and would lose disk data" in why
     with pytest.raises(VmConflictError, match="would lose disk root"):
         await node.real[Orchestration].host.inventory.update(web["id"], disks=())
+
+
+@pytest.mark.slow
+async def test_a_name_that_a_vm_of_another_site_has_is_named_but_allowed(tmp_path: Path) -> None:
+    async with paired_sites(tmp_path) as ([main], [dr]):
+        there, here = Node(main.real), Node(dr.real)
+        await create_vm(there)
+        await create_vm(here, "db")
+        assert effects(await plan_of(here, "PATCH", "/vms/db", name="web")) == set()
+        await make(there, "POST", "/site-protections", site="dr", vms=["web"])
+        await until(lambda: here.real[Orchestration].context.cluster.view(COPIES), every=0.05)
+        namesake = {("web", "ends", "namesake", "main")}
+        assert effects(await plan_of(here, "PATCH", "/vms/db", name="web")) == namesake
+        new = SMALL_VM | {"name": "WEB"}
+        assert effects(await plan_of(here, "POST", "/vms", **new)) == namesake
+        response = await send(here, "POST", "/vms", **new)
+        assert effects(response.json()["plan"]) == namesake
+        await done(here, response)
