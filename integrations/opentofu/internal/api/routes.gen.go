@@ -626,11 +626,12 @@ var OpVmFirewallEdit = Route[VmFirewallEditParams, VmFirewall]{
 }
 
 type VmFirewallEditParams struct {
-	VM       string            `json:"-" path:"vm"`
-	Inbound  *string           `json:"inbound,omitzero"`
-	Outbound *string           `json:"outbound,omitzero"`
-	Reset    *bool             `json:"reset,omitzero"`
-	Rules    []NewFirewallRule `json:"rules,omitzero"`
+	VM          string            `json:"-" path:"vm"`
+	Inbound     *string           `json:"inbound,omitzero"`
+	Outbound    *string           `json:"outbound,omitzero"`
+	Reset       *bool             `json:"reset,omitzero"`
+	Rules       []NewFirewallRule `json:"rules,omitzero"`
+	ClosedPorts []string          `json:"closed_ports,omitzero"`
 }
 
 var OpVmFirewallRead = Route[VmFirewallReadParams, VmFirewall]{

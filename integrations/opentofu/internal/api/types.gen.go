@@ -89,6 +89,7 @@ type BackupResult struct {
 }
 
 type BackupSchedule struct {
+	Plan        *Plan             `json:"plan,omitzero"`
 	Name        string            `json:"name"`
 	Target      string            `json:"target"`
 	All         bool              `json:"all"`
@@ -109,6 +110,7 @@ type BackupSchedule struct {
 	ByMembers   *bool             `json:"by_members,omitzero"`
 	MayDelete   *bool             `json:"may_delete,omitzero"`
 	VmsByID     map[string]string `json:"vms_by_id,omitzero"`
+	Warnings    []string          `json:"warnings,omitzero"`
 }
 
 type BackupTarget struct {
@@ -264,11 +266,13 @@ type CountedVms struct {
 }
 
 type Deleted struct {
+	Plan    *Plan    `json:"plan,omitzero"`
 	Deleted string   `json:"deleted"`
 	Notes   []string `json:"notes,omitzero"`
 }
 
 type DeletedNetwork struct {
+	Plan *Plan  `json:"plan,omitzero"`
 	Name string `json:"name"`
 }
 
@@ -404,6 +408,7 @@ type GrowthView struct {
 }
 
 type GuestNetwork struct {
+	Plan             *Plan         `json:"plan,omitzero"`
 	Name             string        `json:"name"`
 	Project          *string       `json:"project,omitzero"`
 	ID               int64         `json:"id"`
@@ -657,6 +662,30 @@ type NodeLeftOut struct {
 	Why  string `json:"why"`
 }
 
+type Plan struct {
+	Effects []PlanEffect `json:"effects"`
+	Omitted int64        `json:"omitted"`
+	Refusal *PlanRefusal `json:"refusal"`
+	Unknown []string     `json:"unknown"`
+	Notes   []string     `json:"notes"`
+}
+
+type PlanEffect struct {
+	VM      string `json:"vm"`
+	VMID    string `json:"vm_id"`
+	Outcome string `json:"outcome"`
+	Kind    string `json:"kind"`
+	Subject string `json:"subject"`
+	Text    string `json:"text"`
+}
+
+type PlanRefusal struct {
+	Code   string `json:"code"`
+	What   string `json:"what"`
+	Why    string `json:"why"`
+	Remedy string `json:"remedy"`
+}
+
 type PlannedHandover struct {
 	Network string  `json:"network"`
 	Node    *string `json:"node"`
@@ -676,6 +705,7 @@ type PlannedLoad struct {
 }
 
 type Project struct {
+	Plan         *Plan                `json:"plan,omitzero"`
 	Name         string               `json:"name"`
 	ID           *string              `json:"id,omitzero"`
 	Description  string               `json:"description"`
@@ -702,6 +732,7 @@ type ProjectQuota struct {
 }
 
 type ProjectRenamed struct {
+	Plan       *Plan    `json:"plan,omitzero"`
 	Name       string   `json:"name"`
 	FormerName string   `json:"former_name"`
 	Notes      []string `json:"notes"`
@@ -902,6 +933,7 @@ type SiteOverview struct {
 }
 
 type SiteProtected struct {
+	Plan              *Plan            `json:"plan,omitzero"`
 	Protection        SiteProtection   `json:"protection"`
 	Covers            []string         `json:"covers"`
 	MinHistorySeconds int64            `json:"min_history_seconds"`
@@ -954,6 +986,7 @@ type SiteSummary struct {
 }
 
 type SiteUnprotected struct {
+	Plan    *Plan    `json:"plan,omitzero"`
 	Site    string   `json:"site"`
 	Vms     []string `json:"vms"`
 	Removed []string `json:"removed"`
@@ -1094,6 +1127,7 @@ type TaskResource struct {
 }
 
 type TaskStarted struct {
+	Plan *Plan   `json:"plan,omitzero"`
 	Task Task    `json:"task"`
 	Cost *string `json:"cost,omitzero"`
 }
@@ -1359,6 +1393,7 @@ type Vm struct {
 	Protect                *bool               `json:"protect,omitzero"`
 	Tags                   []string            `json:"tags,omitzero"`
 	Description            *string             `json:"description,omitzero"`
+	Plan                   *Plan               `json:"plan,omitzero"`
 	ID                     string              `json:"id"`
 	Name                   string              `json:"name"`
 	Project                *string             `json:"project,omitzero"`
@@ -1415,6 +1450,8 @@ type Vm struct {
 	Notes                  []string            `json:"notes,omitzero"`
 	Growth                 *GrowthView         `json:"growth,omitzero"`
 	Grown                  *GrowthResult       `json:"grown,omitzero"`
+	Promises               []VmPromise         `json:"promises,omitzero"`
+	Unchecked              []string            `json:"unchecked,omitzero"`
 	TakenWhy               *string             `json:"taken_why,omitzero"`
 }
 
@@ -1423,6 +1460,7 @@ type VmBackup struct {
 	Target      string  `json:"target"`
 	VM          string  `json:"vm"`
 	VMID        string  `json:"vm_id"`
+	Project     *string `json:"project,omitzero"`
 	Namesake    *bool   `json:"namesake,omitzero"`
 	Cluster     *string `json:"cluster,omitzero"`
 	CreatedAt   float64 `json:"created_at"`
@@ -1435,14 +1473,25 @@ type VmBackup struct {
 }
 
 type VmFirewall struct {
-	VM         string                  `json:"vm"`
-	Inbound    string                  `json:"inbound"`
-	Outbound   string                  `json:"outbound"`
-	Rules      []FirewallRuleView      `json:"rules"`
-	Unfiltered []string                `json:"unfiltered,omitzero"`
-	Effective  []EffectiveFirewallRule `json:"effective,omitzero"`
-	Notes      []string                `json:"notes,omitzero"`
-	RuleID     *string                 `json:"rule_id,omitzero"`
+	Plan        *Plan                   `json:"plan,omitzero"`
+	VM          string                  `json:"vm"`
+	Inbound     string                  `json:"inbound"`
+	Outbound    string                  `json:"outbound"`
+	Rules       []FirewallRuleView      `json:"rules"`
+	Unfiltered  []string                `json:"unfiltered,omitzero"`
+	Effective   []EffectiveFirewallRule `json:"effective,omitzero"`
+	Notes       []string                `json:"notes,omitzero"`
+	RuleID      *string                 `json:"rule_id,omitzero"`
+	ClosedPorts []string                `json:"closed_ports,omitzero"`
+}
+
+type VmPromise struct {
+	Kind    string `json:"kind"`
+	Subject string `json:"subject"`
+	Holds   bool   `json:"holds"`
+	Text    string `json:"text"`
+	Why     string `json:"why"`
+	Remedy  string `json:"remedy"`
 }
 
 type VmResult struct {
