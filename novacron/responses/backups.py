@@ -58,7 +58,7 @@ class VmBackupList(TypedDict):
     warnings: NotRequired[Annotated[list[str], "Why the list may lack backups."]]
 
 
-class GivenBackups(TypedDict):
+class GivenBackups(Planned):
     """The backups that a project was given."""
 
     project: Annotated[str, "The project's name."]

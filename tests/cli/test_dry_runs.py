@@ -46,6 +46,7 @@ COMMANDS = {
     "backup.restore": "backup restore web --from vault",
     "backup.replace": "backup restore web --from vault --replace",
     "backup.delete": "backup delete 3f2a 4b1c --from vault",
+    "backup.give": "backup give web --to-project shop --from vault",
     "backup.schedule.set": "backup schedule nightly --all --at 02:00 --to vault",
     "backup.schedule.pause": "backup schedule pause nightly",
     "backup.schedule.resume": "backup schedule resume nightly",

@@ -10,7 +10,7 @@ from novacron.cli.backups.commands import with_whole_listing
 from novacron.cli.backups.targets import chosen_target, target_option, target_path
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, client_for
 from novacron.cli.command import CONNECTED_NODE, Command
-from novacron.cli.options import argument, one_of, option
+from novacron.cli.options import DRY_RUN, argument, one_of, option
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell
 from novacron.parsing.text import format_count
@@ -46,6 +46,7 @@ COMMANDS = [
         ),
         option("--to-project PROJECT", "the project that gets them", required=True),
         target_option("--from"),
+        DRY_RUN,
         reach=CONNECTED_NODE,
     ),
 ]

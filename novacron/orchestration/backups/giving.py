@@ -10,7 +10,7 @@ from novacron.orchestration.backups import core
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.lineage import own_backups
 from novacron.orchestration.backups.ownership import Owners, gifts_of, with_gifts
-from novacron.orchestration.backups.records import GIFTS
+from novacron.orchestration.backups.records import GIFTS, Gift
 from novacron.orchestration.backups.requests import GiveBackups
 from novacron.orchestration.backups.restore_selection import Choice, Selection
 from novacron.orchestration.frame.records.projects import (
@@ -20,8 +20,10 @@ from novacron.orchestration.frame.records.projects import (
     project_id,
     project_name,
 )
+from novacron.orchestration.host.promises import Change, RecordChange
 from novacron.parsing.project_names import in_project, project_of, short_name
 from novacron.tasks.references import is_name
+from novacron.units import VmId
 from novacron.vm.backups.index import Backup
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 
@@ -33,6 +35,32 @@ async def give_requested(
     library: BackupLibrary, backups: Sequence[Backup], request: GiveBackups
 ) -> responses.GivenBackups:
     """Give those of a target's *backups*, as it lists them, that *request* means. Raises VmError."""
+    chosen, name = _choose(library, backups, request)
+    await _give(library, backups, {one.id for one in chosen}, name)
+    vms = sorted({in_project(name, one.vm_name) for one in chosen})
+    return {"project": name, "backups": len(chosen), "vms": vms}
+
+
+async def plan_giving(
+    library: BackupLibrary, backups: Sequence[Backup], request: GiveBackups
+) -> Change:
+    chosen, name = _choose(library, backups, request)
+    gifts = await _gifts(library, backups, {one.id for one in chosen}, name)
+    given, vms = library.cluster.view(GIFTS), library.census().vms
+    return Change(
+        records=[
+            RecordChange(GIFTS.name, id, with_gifts(new, given.get(id)))
+            for id, new in gifts.items()
+        ],
+        concerns=[id for id, vm in vms.items() if not gifts.keys().isdisjoint((id, *vm.ancestors))],
+        components=["backups"],
+    )
+
+
+def _choose(
+    library: BackupLibrary, backups: Sequence[Backup], request: GiveBackups
+) -> tuple[list[Backup], str]:
+    """Return the backups that *request* means, and the name of the project that gets them."""
     what = f"cannot give backups to project {request.to}"
     if (request.source is None) == (request.made_in is None):
         raise VmInvalidError(
@@ -46,10 +74,7 @@ async def give_requested(
             remedy=f"see `novacron backup list --from {request.target}`; for those that a project has, give the id of the VM or the backup",
             missing="backup",
         )
-    name = project_name(request.to, library.cluster.view(PROJECTS))
-    await _give(library, backups, {one.id for one in chosen}, name)
-    vms = sorted({in_project(name, one.vm_name) for one in chosen})
-    return {"project": name, "backups": len(chosen), "vms": vms}
+    return chosen, project_name(request.to, library.cluster.view(PROJECTS))
 
 
 def _requested(backups: Sequence[Backup], owners: Owners, request: GiveBackups) -> list[Backup]:
@@ -67,7 +92,14 @@ async def _give(
     library: BackupLibrary, backups: Sequence[Backup], chosen: Container[str], name: str
 ) -> None:
     collections = await library.cluster.start()
-    record, _ = await collections.read(PROJECTS, name)
+    for vm_id, gifts in (await _gifts(library, backups, chosen, name)).items():
+        await collections.update(GIFTS, vm_id, partial(with_gifts, gifts))
+
+
+async def _gifts(
+    library: BackupLibrary, backups: Sequence[Backup], chosen: Container[str], name: str
+) -> dict[VmId, list[Gift]]:
+    record, _ = await (await library.cluster.start()).read(PROJECTS, name)
     if (project := or_default(name, record)) is None:
         raise VmNotFoundError(
             f"cannot give backups to project {name}",
@@ -75,8 +107,7 @@ async def _give(
             remedy="see `novacron project list`",
             missing="project",
         )
-    for vm_id, gifts in gifts_of(backups, chosen, project_id(name, project)).items():
-        await collections.update(GIFTS, vm_id, partial(with_gifts, gifts))
+    return gifts_of(backups, chosen, project_id(name, project))
 
 
 def without_predecessors(library: BackupLibrary, selection: Selection) -> Selection:

@@ -20,6 +20,7 @@ from novacron.orchestration.backups.records import (
     STATUS,
     TARGETS,
     BackupStatus,
+    Gifts,
     Schedule,
     Target,
 )
@@ -132,7 +133,7 @@ class BackupLibrary:
         repository = self.repository(await self.find_target(name), task)
         return repository, self.with_owners(await repository.index(vm_id))
 
-    def owners(self) -> Owners:
+    def owners(self, gifts: Mapping[str, Gifts] | None = None) -> Owners:
         """Return who owns which backup; do not keep it across ``await``."""
 
         def name_of_vm(id: VmId) -> str | None:
@@ -140,7 +141,7 @@ class BackupLibrary:
             return vm.name if vm else None
 
         view = self.cluster.view
-        return Owners(view(PROJECTS), view(GIFTS), self.cluster_id(), name_of_vm)
+        return Owners(view(PROJECTS), gifts or view(GIFTS), self.cluster_id(), name_of_vm)
 
     def with_owners(self, index: Index) -> Index:
         """Change a fresh *index* so that each backup's name says which project has it now."""

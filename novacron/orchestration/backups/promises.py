@@ -139,7 +139,7 @@ class BackupPromises:
         if not is_given and last.project_id == self._library.project_id_of(last.vm_name):
             return project_of(last.vm_name)  # Which spares most VMs a search of all projects.
         backup = Backup("", made_of, last.vm_name, last.created_at, {})
-        return self._library.owners().owner(
+        return self._library.owners(scene.view(GIFTS)).owner(
             backup._replace(cluster=self._library.cluster_id(), project_id=last.project_id)
         )
 

@@ -215,6 +215,10 @@ class BackupTargets:
         index = await self._list(await self._library.find_target(request.target))
         return await giving.give_requested(self._library, index.backups, request)
 
+    async def plan_give(self, request: GiveBackups) -> Change:
+        index = await self._list(await self._library.find_target(request.target))
+        return await giving.plan_giving(self._library, index.backups, request)
+
     async def _index(self, target: Target) -> Index:
         return self._library.with_owners(await self._list(target))
 

@@ -3,7 +3,12 @@
 import pytest
 
 from novacron.orchestration.backups.records import LAST_BACKUPS, STATUS
-from novacron.orchestration.backups.requests import OfBackup, RestoreBackup, SetBackupSchedule
+from novacron.orchestration.backups.requests import (
+    GiveBackups,
+    OfBackup,
+    RestoreBackup,
+    SetBackupSchedule,
+)
 from novacron.orchestration.frame.requests import DeleteVm
 from novacron.orchestration.host.promises import Change
 from novacron.orchestration.projects.requests import CreateProject, EditProject
@@ -129,6 +134,9 @@ async def test_the_plans_of_schedules_backups_and_targets_change_nothing(a, b):
         ("destroys", "stored_backup", backup["id"]),
         ("ends", "backup", "vault"),
     }
+    await b.projects.create(CreateProject(name="shop"))
+    gift = await targets.plan_give(GiveBackups(target="vault", source=backup["id"], to="shop"))
+    assert await effects(b, gift) == {("ends", "backup", "vault")}
     removal = await targets.plan_remove("vault")
     assert await effects(b, removal) == ended | {("ends", "backup", "vault")}
     with pytest.raises(VmConflictError, match="in use by schedule nightly"):

@@ -25,7 +25,7 @@ PATH_PREFIX: Final = "/plans"
 _BY_MODULE: Final = {
     "backups": """
         backup.schedule.set backup.schedule.pause backup.schedule.resume backup.schedule.delete
-        backup.target.remove backup.delete""",
+        backup.target.remove backup.delete backup.give""",
     "hosts": "pool.remove pool.give_up replica.delete node.remove",
     "networks": "network.edit network.delete",
     "projects": "project.edit project.rename project.delete",

@@ -49,3 +49,6 @@ class Changes(Group):
     async def backup_delete(self, caller: Caller, request: requests.OfBackup) -> Change:
         scope = None if is_administrator(caller) else caller.scope
         return await (await self._use(Backups)).targets.plan_delete(request, scope)
+
+    async def backup_give(self, caller: Caller, request: requests.GiveBackups) -> Change:
+        return await (await self._use(Backups)).targets.plan_give(request)
