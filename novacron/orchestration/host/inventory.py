@@ -419,9 +419,10 @@ def protected_error(vm: Vm, action: str, consequence: str = "") -> VmConflictErr
 
 def check_keeps_disks(before: Vm, after: Vm, action: str) -> None:
     """Raise VmConflictError if *before* is protected, and has a disk that *after* lacks."""
-    kept = {disk.id for disk in after.disks}
+    # A disk from a backup has a new id.
+    kept = {key for disk in after.disks if disk.kind == "disk" for key in (disk.id, disk.name)}
     for disk in before.disks if before.protect else ():
-        if disk.kind == "disk" and disk.id not in kept:
+        if disk.kind == "disk" and kept.isdisjoint((disk.id, disk.name)):
             raise protected_error(before, action, f", and would lose disk {disk.name}")
 
 

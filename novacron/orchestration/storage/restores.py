@@ -21,6 +21,7 @@ from novacron.orchestration.storage.volume_reuse import FinishReuse, VolumeReuse
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_restore
 from novacron.orchestration.vms.overlays import MergeOverlays, Overlays
 from novacron.orchestration.vms.power_commands import StartTask
+from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.trash.entries import (
     displaced_state,
     trash_entries_of_vm,
@@ -112,6 +113,9 @@ class VmRestores:
 
     async def check(self, vm: Vm, target: Snapshot, *, discard: bool = False) -> None:
         """Raise VmError if *vm* cannot be restored to *target* now."""
+        if discard and (added := [one for one in writable_disks(vm) if one.id not in target.disks]):
+            # Even a disk that an earlier one of the same name would replace.
+            check_unprotected(vm, f"discard disk {added[0].name}, which {target.name} lacks")
         memory = target.memory is not None
         try:
             await self._admission.admit(

@@ -159,9 +159,17 @@ async def test_a_protected_vm_loses_a_disk_at_no_door(node: Node) -> None:
         (f"/trash/{entry['id']}/restore", {}),
     ):
         why = await refused_alike(node, "POST", path, **body)
-        assert "web is protected, and would lose disk data" in why
+        assert "web is protected" in why
+        assert "disk data" in why
     with pytest.raises(VmConflictError, match="would lose disk root"):
         await node.real[Orchestration].host.inventory.update(web["id"], disks=())
+    await make(node, "PATCH", "/vms/web", protect=False)
+    await make(node, "POST", "/vms/web/snapshots", name="late")
+    await make(node, "DELETE", "/vms/web/disks/data")
+    await make(node, "POST", "/vms/web/disks", name="data", size_bytes=MIB)
+    await make(node, "PATCH", "/vms/web", protect=True)
+    assert "protected" in await refused_alike(node, "POST", "/vms/web/revert", snapshot="late")
+    await make(node, "POST", "/vms/web/restore", snapshot="late")
 
 
 @pytest.mark.slow

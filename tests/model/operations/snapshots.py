@@ -75,8 +75,9 @@ class Restore(_OfSnapshot):
     def apply(self, model: Model) -> None:
         vm = self.vm(model)
         require(self.snapshot in vm.snapshots, "no such snapshot")
-        self._give_up(model, vm)
         kept, was_running = vm.snapshots[self.snapshot], vm.running
+        require(not (vm.protect and vm.state.disks.keys() - kept.disks.keys()), "protected")
+        self._give_up(model, vm)
         vm.return_to(kept)
         if was_running or kept.ram is not None:
             vm.boot()
@@ -97,8 +98,6 @@ class Revert(Restore):
         return node.call("POST", f"vms/{self.name}/revert", {"snapshot": self.snapshot})
 
     def _give_up(self, model: Model, vm: Vm) -> None:
-        kept = vm.snapshots[self.snapshot].disks
-        require(not (vm.protect and vm.state.disks.keys() - kept.keys()), "protected")
         model.discarded.append(vm.state.disks)
 
 

@@ -49,6 +49,7 @@ class RestoreTrash(_OfEntry):
             require((self.disk or name) not in vm.state.disks, "name taken")
             vm.state.disks[self.disk or name] = vm.returning(disk)
             return
+        require(not (vm.protect and vm.state.disks.keys() - kept.disks.keys()), "protected")
         model.displaced.append(Displaced(self.name, vm.state.disks))
         was_running, variables = vm.running, vm.state.variables
         vm.return_to(kept)

@@ -8,6 +8,7 @@ from functools import partial
 
 import pytest
 
+from novacron.orchestration.availability.failover.requests import RecoverVm
 from novacron.orchestration.availability.failover.takeovers import STOPPED_REPLICA
 from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.frame.records.primaries import PRIMARIES, Primary
@@ -107,7 +108,16 @@ async def test_a_recovered_vm_has_all_changes_and_one_writer(cluster):
             await b.recover("db")
         with pytest.raises(VmConflictError, match="holds the lock"):
             await b.recover("db", node_is_off=True)
+        request = RecoverVm(name="db", node_is_off=True)
+        change = b.failover.recovery.describe(db.id, request)
+        with pytest.raises(VmConflictError, match="holds the lock"):
+            await change.check()
         a.host.end()
+        await change.check()
+        assert ([vm.id for vm in change.edited], change.losses) == ([db.id], [])
+        assert not has_vm(b.parts, "db")
+        forgetting = b.failover.recovery.describe(db.id, RecoverVm(name="db", forget=True))
+        assert (forgetting.vms, forgetting.removal) == ({db.id: None}, "keeps")
         assert (await b.recover("db", node_is_off=True))["running"]
         now = vm_named(b.parts.inventory, "db")
         assert [one.name for one in (*now.disks, *now.snapshots)] == ["root", "data", "monday"]

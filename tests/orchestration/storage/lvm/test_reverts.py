@@ -65,7 +65,7 @@ async def test_a_full_pool_names_the_option_which_then_needs_no_further_disk(a):
         await a.snapshots.restore(FIRST, "test")
     assert "novacron vm restore db first --discard" in refused.value.remedy
     await a.vms.edit(EditVm(vm="db", protect=True))
-    with pytest.raises(VmConflictError, match=r"is protected, and would lose disk data"):
+    with pytest.raises(VmConflictError, match=r"cannot discard disk data.*protected"):
         await revert(a)
     await a.vms.edit(EditVm(vm="db", protect=False))
 
