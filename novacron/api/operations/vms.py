@@ -107,7 +107,7 @@ class VmOperations(Group):
     @operation(
         "plan.vm.replace", "POST /plans/vms/{vm}/replacement", action="vm.delete", dry_run="always"
     )
-    @members(f"vm:vm trash on:node {NEW_VM_FIELDS}")
+    @members(f"vm:vm trash on:node {NEW_VM_FIELDS}", shows="plan")
     async def plan_replacement(self, caller: Caller, request: ReplaceVm) -> responses.Plan:
         """Show what deleting a VM and creating another would end, destroy or refuse, and change
         nothing (dry run). The old VM's name, room, quota, addresses and ports count as free."""

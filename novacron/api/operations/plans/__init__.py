@@ -68,8 +68,8 @@ def _dry_run_of(operation: Operation, services: Services) -> Operation:
     handler.__doc__ = (
         f"Show what `{operation.name}` would end, destroy or refuse, and change nothing (dry run)."
     )
-    handler.__annotations__ = {"return": "responses.Plan"}
-    vars(handler)["access"] = access if access.shows == "all" else access._replace(shows="named")
+    handler.__annotations__ = {"request": operation.request, "return": "responses.Plan"}
+    vars(handler)["access"] = access if access.shows == "all" else access._replace(shows="plan")
     return Operation(
         NAME_PREFIX + operation.name,
         operation.action,
