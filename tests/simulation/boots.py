@@ -26,6 +26,7 @@ from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import LOAD_DELAY_SECONDS, FeatureServices
 from novacron.orchestration.frame.peer_access import PeerAccess
 from novacron.orchestration.sites.pairing.component import SitePairing
+from novacron.orchestration.vms.component import Vms
 from novacron.security import Security
 from novacron.vm.errors import VmUnavailableError
 from tests.orchestration.qemu_host import FEATURES, parts_of
@@ -52,7 +53,12 @@ class _UnpairedSites(SitePairing):
         return services
 
 
-_REPLACED = {StateComponent: SimulatedState, SitePairing: _UnpairedSites}
+class _UnauditedVms(Vms):
+    async def _audit_task_ends(self, key):
+        """The simulated nodes have no audit log."""
+
+
+_REPLACED = {StateComponent: SimulatedState, SitePairing: _UnpairedSites, Vms: _UnauditedVms}
 
 
 class Boot:

@@ -103,6 +103,12 @@ class SimulatedStateService(ClusterStateService):
         await self.server.aclose()
 
     @property
+    def lacks_quorum(self):
+        if self._engine is not None:
+            return not self._engine.is_in_touch
+        return not any(map(self.network.session, self.voter_list.current.nodes))
+
+    @property
     def health_problem(self):
         return "cannot reach a quorum" if self._engine and not self._engine.is_in_touch else ""
 
