@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from novacron import responses
 
 _GRAVE: Final = ("destroys", "trashes", "ends", "stops", "restarts")
+LOSSES: Final = (*_GRAVE, "changes")
+"""With other terms a promise may be worth less, as a port that opens to more peers."""
 _ASKED_FOR: Final = {
     r"DELETE vms/[^/]+": "vm disk snapshot nic",
     r"POST vms/[^/]+/(stop|restart|migrate)": "vm",
@@ -48,6 +50,7 @@ class Losses:
     def __init__(self) -> None:
         self._plans: dict[object, responses.Plan] = {}  # By the id of its task, if it has one.
         self._printed: list[str] = []
+        self._new_vms: set[str] = set()
 
     def add(self, method: str, path: str, plan: responses.Plan, task_id: str | None) -> None:
         effects = without_obvious(method, path, plan["effects"])
@@ -57,6 +60,10 @@ class Losses:
         """A task that fails undoes its steps, and its error says what remains."""
         if task["state"] != "done":
             self._plans.pop(task["id"], None)
+
+    def note_new(self, vm_id: str) -> None:
+        """A VM that the command builds in several steps has nothing to lose."""
+        self._new_vms.add(vm_id)
 
     def note_printed(self, text: str) -> None:
         """Keep the output that follows a change, which may name its losses already."""
@@ -77,10 +84,9 @@ class Losses:
     def _lines(self, only_warnings: bool) -> Iterator[str]:
         plan = merged(self._plans.values())
         printed = "\n".join(self._printed)
-        effects = [one for one in plan["effects"] if not _is_said(one, printed)]
-        warnings = [*summed_up([one for one in effects if one["outcome"] in _GRAVE])]
-        # With other terms a promise may be worth less, as a port that opens to more peers.
-        warnings += summed_up([one for one in effects if one["outcome"] == "changes"])
+        effects = [one for one in plan["effects"] if one["vm_id"] not in self._new_vms]
+        effects = [one for one in _lasting(effects) if not _is_said(one, printed)]
+        warnings = [*summed_up(effects)]
         warnings += omitted_lines(plan)
         warnings += [line for line in map(cell, plan["unknown"]) if line not in printed]
         notes = [] if only_warnings else [*map(cell, plan["notes"])]
@@ -101,6 +107,17 @@ def without_obvious(
     request = f"{method} {re.sub('^nodes/[^/]+/', '', path).partition('?')[0]}"
     kinds = next((one for route, one in _ASKED_FOR.items() if re.fullmatch(route, request)), "")
     return [one for one in effects if one["kind"] not in kinds.split()]
+
+
+def _lasting(effects: Iterable[responses.PlanEffect]) -> Iterator[responses.PlanEffect]:
+    """Yield the losses. If a later step renews a promise, also yield that, as its terms may differ."""
+    ended = set()
+    for one in effects:
+        promise = one["vm_id"], one["kind"], one["subject"]
+        if one["outcome"] in LOSSES or (one["outcome"] == "begins" and promise in ended):
+            yield one
+        if one["outcome"] == "ends":
+            ended.add(promise)
 
 
 def _is_said(effect: responses.PlanEffect, printed: str) -> bool:

@@ -5,12 +5,16 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from novacron.cli.declarative.keys import Keys
+from novacron.cli.output.plans import omitted_lines, summed_up
 from novacron.cli.output.tables import cell
 from novacron.parsing.project_names import DEFAULT_PROJECT, full_name
 from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 _SIGNS = {"create": "+", "update": "~", "delete": "-"}
 
@@ -44,6 +48,14 @@ class Change:
     """Whether it is about a backup schedule that members may change."""
     project: str = DEFAULT_PROJECT
     """The one in which :attr:`name` is meant."""
+    creation: Mapping[str, Any] | None = None
+    """As much of a new VM's request as a node can judge before the file's other steps."""
+    hardware_edits: list[str] = field(default_factory=list)
+    """The fields of a running VM's edit that may have to wait for a restart."""
+    plan: responses.Plan | None = None
+    """What the nodes say that its calls do."""
+    losses: list[responses.PlanEffect] = field(default_factory=list)
+    """Those effects of :attr:`plan` that the differences do not show."""
 
     @property
     def full_name(self) -> str:
@@ -67,6 +79,8 @@ class Change:
     def as_text(self) -> str:
         lines = [
             *self.differences,
+            *(f"warning: {text}" for text in summed_up(self.losses)),
+            *(f"warning: {text}" for text in (omitted_lines(self.plan) if self.plan else ())),
             *(f"! {text}" for text in self.refused),
             *(f"({text})" for text in self.notes),
         ]
@@ -77,7 +91,10 @@ class Change:
 
     def as_json(self) -> dict[str, Any]:
         shown = ("kind", "name", "action", "differences", "refused", "notes", "begun", "done")
-        return {name: getattr(self, name) for name in shown} | {"name": self.full_name}
+        return {name: getattr(self, name) for name in shown} | {
+            "name": self.full_name,
+            "plan": self.plan,
+        }
 
 
 Step = tuple[Change, Call]

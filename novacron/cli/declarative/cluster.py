@@ -105,6 +105,14 @@ class Cluster:
             raise task_error(task)
         return task["result"]
 
+    def plan(self, call: Call) -> responses.Plan:
+        """Return the node's plan of *call*. Raises CannotPlanError, ApiError."""
+        client = self._client(in_project=not call.path.startswith("projects"))
+        plan: responses.Plan = _retry_if_refused(
+            partial(client.plan, call.method, call.path, call.body)
+        )
+        return plan
+
     @cached_property
     def caller(self) -> View:
         with contextlib.suppress(NodeDeniedError, ResourceMissingError):

@@ -14,6 +14,7 @@ from novacron.cli.declarative.cluster import Cluster
 from novacron.cli.declarative.file_project import choose_project, resolve_networks, shorten_names
 from novacron.cli.declarative.grants import plan_grants
 from novacron.cli.declarative.networks import plan_networks
+from novacron.cli.declarative.node_plans import NodePlans
 from novacron.cli.declarative.projects import plan_projects
 from novacron.cli.declarative.protections import plan_protections
 from novacron.cli.declarative.pruning import Pruning
@@ -23,7 +24,10 @@ from novacron.cli.declarative.rollout import Rollout
 from novacron.cli.declarative.schedules import plan_schedules
 from novacron.cli.declarative.site import Site, read_site
 from novacron.cli.declarative.vm_plan import plan_vms
-from novacron.cli.output.result import can_ask, confirmed, print_note, print_result
+from novacron.cli.dry_runs import show_before_question
+from novacron.cli.losses import losses_of
+from novacron.cli.output.plans import merged
+from novacron.cli.output.result import can_ask, confirmed, is_silent, print_note, print_result
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import TaskRunner
@@ -50,15 +54,21 @@ def apply_file(args: argparse.Namespace) -> int:
         cluster = Cluster(runner)
         # A project's lists may name what it does not see yet.
         cluster.enter(choose_project(args, site, cluster), reads_all=bool(site.projects))
-        plan, quota = _plan(site, cluster, args.recreate or ())
+        plan, quota, nodes = _plan(site, cluster, args.recreate or ())
         changes = [*plan.changes]
         for change in changes:
             say(change.as_text())
+        say("\n".join(f"unknown: {cell(text)}" for text in nodes.unknown))
+        shown = [cell(effect["text"]) for one in changes for effect in one.losses]
+        shown += map(cell, nodes.unknown)
+        if not is_silent(args):
+            losses_of(args).note_shown(shown)
         due = [one for one in changes if one.action != "none"]
         _check_role(site, cluster, due)
         quota.check()
+        nodes.confirm_quota()
         if not (args.dry_run or args.yes):
-            _confirm(args, site, cluster.project, [text for one in due for text in one.deletions])
+            _confirm(args, site, cluster.project, due)
         rollout = Rollout(site, cluster)
         try:
             for change in () if args.dry_run else rollout.run(plan):
@@ -83,7 +93,9 @@ def apply_file(args: argparse.Namespace) -> int:
     return 0
 
 
-def _plan(site: Site, cluster: Cluster, recreated: Sequence[str]) -> tuple[Plan, QuotaCheck]:
+def _plan(
+    site: Site, cluster: Cluster, recreated: Sequence[str]
+) -> tuple[Plan, QuotaCheck, NodePlans]:
     """Raises ArgumentError with all that is wrong in the file."""
     shorten_names(site, cluster)
     earlier = check_former_names(site, cluster, recreated)
@@ -105,6 +117,8 @@ def _plan(site: Site, cluster: Cluster, recreated: Sequence[str]) -> tuple[Plan,
     for change in vms:
         change.notes += earlier.get(change.name.lower(), ())
         change.notes += away.notes.get(change.name.lower(), ())
+    nodes = NodePlans(site, cluster)
+    nodes.plan_new_vms(unlisted + changes)
     site.raise_problems()
     first_steps += pruning.release_networks(changes)
     plan = Plan(unlisted + changes, first_steps, addresses.ordered_moves())
@@ -113,7 +127,9 @@ def _plan(site: Site, cluster: Cluster, recreated: Sequence[str]) -> tuple[Plan,
         change.project = cluster.project
     quota = QuotaCheck(site, cluster, plan.changes, pruning.vms)
     quota.shrink_first()
-    return plan, quota
+    nodes.plan_steps(plan)
+    site.raise_problems()
+    return plan, quota, nodes
 
 
 def _check_role(site: Site, cluster: Cluster, due: list[Change]) -> None:
@@ -128,8 +144,8 @@ def _check_role(site: Site, cluster: Cluster, due: list[Change]) -> None:
         )
 
 
-def _confirm(args: argparse.Namespace, site: Site, project: str, deletions: list[str]) -> None:
-    if not deletions:
+def _confirm(args: argparse.Namespace, site: Site, project: str, due: list[Change]) -> None:
+    if not (deletions := [text for one in due for text in one.deletions]):
         return
     listed = cell(", ".join(deletions))
     if project != DEFAULT_PROJECT:
@@ -138,6 +154,9 @@ def _confirm(args: argparse.Namespace, site: Site, project: str, deletions: list
     if not can_ask(args):
         why = f"it would delete {listed}, and no confirmation prompt is possible"
         raise VmConflictError(what, why=why, remedy="add --yes")
+    if is_silent(args):
+        plan = merged(one.plan for one in due if one.plan)
+        show_before_question(args, {**plan, "effects": [e for one in due for e in one.losses]})
     if not confirmed(f"Delete {listed}?"):
         raise VmConflictError(what, why="cancelled at the prompt")
 

@@ -92,6 +92,7 @@ class Rollout:
         if change.is_new:
             created = self._create(wanted.name, without_vms(wanted, self._absent))
             self._handled[name] = created["vm"]["id"]
+            self._cluster.runner.client.losses.note_new(created["vm"]["id"])
             notes += (created.get("warning") or "").splitlines()
         else:
             self._handled[name] = self._cluster.vms[name][0]["id"]

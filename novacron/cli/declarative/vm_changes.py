@@ -6,7 +6,7 @@ import difflib
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
-from novacron.cli.declarative import keys, vm_growth
+from novacron.cli.declarative import keys
 from novacron.cli.declarative.changes import Call, Change, Comparison, inline
 from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.pruned_devices import prune_devices
@@ -122,8 +122,11 @@ class _VmComparison:
         ):
             # The new device may get the name of a removed one, which the stored order still has.
             settings.differing["boot_order"] = order
-        for size, maximum in vm_growth.maxima_below_size(self._wanted, self._current):
-            settings.refuse(f"below the VM's {keys.VM[size].name}", maximum)
+        after = {**self._current, **self._wanted}
+        for size in ("cpus", "memory_bytes"):
+            # A node would refuse the whole edit, but the other keys are to be applied.
+            if 0 < after[f"max_{size}"] < after[size]:
+                settings.refuse(f"below the VM's {keys.VM[size].name}", f"max_{size}")
         edit = settings.take(*EditVm.model_fields)
         firmware = take_firmware(
             self._change.name, settings, self._wanted, self._current, runs=self._keeps_running
@@ -137,23 +140,14 @@ class _VmComparison:
         if firmware.get("firmware") == "uefi":
             self._call("POST", "/firmware", firmware)
         if self._keeps_running:
-            self._note_effects(edit)
+            self._change.hardware_edits = [
+                one for one in edit if one in SETTINGS and SETTINGS[one].needs_restart(edit[one])
+            ]
         settings.refuse("fixed when the VM is created")
         if state == "running" and self._exposes_ports:
             self._change.refused.append("start: a port that the file closes would be open")
         elif state == "running":
             self._call("POST", "/start", {})
-
-    def _note_effects(self, edit: View) -> None:
-        """Say when the running guest gets those settings that usually need a restart."""
-        names = [one for one in edit if one in SETTINGS and SETTINGS[one].needs_restart(edit[one])]
-        at_once = [one for one in names if vm_growth.is_immediate(one, edit[one], self._current)]
-        waiting = [one for one in names if one not in at_once]
-        for when, fields in (("without a restart", at_once), ("from the next restart", waiting)):
-            if fields:
-                self._change.notes.append(
-                    f"{when}: {', '.join(keys.VM[one].name for one in fields)}"
-                )
 
     @property
     def _keeps_running(self) -> bool:

@@ -83,10 +83,14 @@ class _Planner:
         self._check(wanted, {}, change)
         self._check_boot_source(wanted)
         if len(self._site.problems) == before:
-            check_hardware(create_request(wanted.name, wanted))
+            request = self._request_for_now(wanted)
             with contextlib.suppress(NodeDeniedError):  # A viewer may still see the difference.
                 if not self._cluster.project_differs:
-                    self._check_placement(wanted)
+                    self._check_placement(wanted, request)
+            if self._cluster.record is None and self._cluster.project_differs:
+                check_hardware(request)  # No node plans a VM in a project that does not exist yet.
+            else:
+                change.creation = request
         hidden = {key.name for key in keys.VM.values() if key.hidden}
         change.differences = [
             f"{name}: {'(not shown)' if name in hidden else inline(value)}"
@@ -183,8 +187,8 @@ class _Planner:
             self._site.report(line, f"image {reference} is of kind {image['kind']}, not {kind}")
         return image
 
-    def _check_placement(self, wanted: Entry) -> None:
-        """Ask the scheduler, leaving out what the file has yet to create or change."""
+    def _request_for_now(self, wanted: Entry) -> View:
+        """Return the request for a new VM, without what the file has yet to create or change."""
         cluster = self._cluster
         request = create_request(
             wanted.name, without_vms(wanted, self._site.vms.keys() - cluster.vms)
@@ -192,6 +196,10 @@ class _Planner:
         # Others may have yet to release its addresses and ports.
         if self._site.networks or self._site.prunes or self._site.vms.keys() & cluster.vms:
             request |= {"nics": [], "publish": [], "host_loopback": False}
+        return request
+
+    def _check_placement(self, wanted: Entry, request: View) -> None:
+        cluster = self._cluster
         node = f"nodes/{quote_segment(wanted['node'])}/" if "node" in wanted else ""
         try:
             placement: responses.Placement = cluster.send(Call("POST", f"{node}vms/plan", request))

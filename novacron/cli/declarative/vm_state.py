@@ -44,7 +44,6 @@ def read_state(cluster: Cluster, vm: responses.Vm, fields: Collection[str]) -> d
         "id": vm["id"],
         "is_older_release": "managed_by" not in vm,
         "node": vm["node"],
-        "growth": vm.get("growth"),
         "state": "stopped" if vm["state"] == "stopped" else "running",
         "image": _root_image(cluster, vm, disks),
         "kernel": cluster.image_name(vm["kernel"], images),

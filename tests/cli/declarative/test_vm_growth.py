@@ -2,33 +2,10 @@
 
 import pytest
 
-from novacron.cli.declarative.vm_growth import is_immediate
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.vms.growth_report import growth_view
-from novacron.units import GIB, MIB
-from novacron.vm.live.growth_plan import plan_growth
-from novacron.vm.spec import MEMORY_SLOTS, Hardware
+from novacron.units import MIB
 from tests.cli.declarative.real_cluster import in_thread, real_cluster
 from tests.vm.launching import end_processes
-
-GROWABLE = Hardware(cpus=2, memory_bytes=256 * MIB, max_cpus=4, max_memory_bytes=16 * GIB)
-GUESTS = [
-    GROWABLE,
-    Hardware(cpus=2, memory_bytes=256 * MIB),
-    GROWABLE.model_copy(update={"pci_devices": ("gpu",)}),
-    GROWABLE.model_copy(update={"memory_bytes": 8 * GIB, "dimms": (128 * MIB,) * MEMORY_SLOTS}),
-]
-
-
-@pytest.mark.parametrize("running", GUESTS)
-def test_the_prediction_equals_the_nodes_decision(running):
-    current = {"growth": growth_view(running, running), "pci_devices": running.pci_devices}
-    for cpus in range(1, 6):
-        plan = plan_growth(running, running.model_copy(update={"cpus": cpus}))
-        assert is_immediate("cpus", cpus, current) == (not plan.cpus_wait)
-    for size in range(64 * MIB, 17 * GIB, 64 * MIB):
-        plan = plan_growth(running, running.model_copy(update={"memory_bytes": size}))
-        assert is_immediate("memory_bytes", size, current) == (not plan.memory_waits)
 
 
 def grow_by_files(cluster):

@@ -1,0 +1,239 @@
+"""Asks the nodes what each step of a file ends or destroys, and whether they would refuse it.
+
+A node plans a step against the cluster as it is. So its refusal stops the file only if no earlier
+step of the file could remove the cause; the other modules check how the steps bear on each other.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+from novacron.cli.calls import quote_segment
+from novacron.cli.client_errors import (
+    CannotPlanError,
+    NodeDeniedError,
+    NodeRefusedError,
+    ResourceMissingError,
+)
+from novacron.cli.declarative import keys
+from novacron.cli.declarative.changes import Call, Change, Plan
+from novacron.cli.declarative.cluster import SETTLE_SECONDS, Cluster, View
+from novacron.cli.declarative.site import Entry, Site
+from novacron.cli.declarative.vm_creation import without_vms
+from novacron.cli.dry_runs import unknown_plan
+from novacron.cli.losses import LOSSES, without_obvious
+from novacron.cli.output.plans import merged
+from novacron.errors import ApiError
+from novacron.vm.errors import ProjectQuotaError, VmCapacityError, VmInvalidError
+
+if TYPE_CHECKING:
+    from novacron import responses
+
+_FREES_NOTHING: Final = re.compile(
+    r"PATCH vms/[^/]+/(disks/.*|firewall)|POST vms/[^/]+/start|POST backup-schedules"
+)
+"""No other step is refused for lack of these."""
+_MAY_FREE_ROOM: Final = re.compile(r"DELETE vms/.*|PATCH vms/[^/]+|POST vms/.*/(stop|move)")
+_REFERRING: Final = {*keys.RELATIONS, "publish", "network", "ips", "mac", "trunk", "pool"}
+_REFERRING_PATHS: Final = re.compile(r"(?!vms/).*|.*/(firewall|nics.*|cdroms/.*|start)")
+"""With these fields and paths, a request may be invalid because of other VMs, networks or projects."""
+
+
+class NodePlans:
+    """Adds the nodes' plans to the changes, and reports their refusals as problems of the file."""
+
+    def __init__(self, site: Site, cluster: Cluster) -> None:
+        self._site = site
+        self._cluster = cluster
+        self._absent = site.vms.keys() - cluster.vms.keys()
+        self._over_quota: list[tuple[Change, Call]] = []
+        self._said: set[tuple[str, str]] = set()
+        self._may_free_room = False
+        self._can_ask = True
+        self.unknown: dict[str, None] = {}
+        """What the nodes could not check, in order."""
+
+    def plan_new_vms(self, changes: Sequence[Change]) -> None:
+        calls = (call for one in changes for call in (*one.releases, *one.calls))
+        self._may_free_room = any(_MAY_FREE_ROOM.fullmatch(_route(call)) for call in calls)
+        for change in changes:
+            if change.creation is None:
+                continue
+            wanted = self._site.vms[change.name.lower()]
+            path = f"nodes/{quote_segment(wanted['node'])}/vms" if "node" in wanted else "vms"
+            call = Call("POST", path, {**change.creation, "start": wanted["state"] == "running"})
+            refusal = self._plan(change, call)
+            # The request leaves out what depends on other steps, except the project's settings.
+            if refusal and self._cluster.project_differs and refusal["code"] != VmInvalidError.code:
+                continue
+            if refusal and refusal["code"] == VmCapacityError.code and self._may_free_room:
+                self._doubt(change, refusal)
+            elif refusal:
+                self._refuse(change, call, refusal)
+
+    def plan_steps(self, plan: Plan) -> None:
+        """Plan the calls for what exists already. The :attr:`Plan.changes` are in their order."""
+        early = [*plan.first_steps, *plan.address_moves]
+        early += [(one, call) for one in plan.changes for call in one.releases]
+        early += [(one, call) for one in plan.changes if one.is_deleted for call in one.calls]
+        earlier = Counter(id(one) for one, call in early if _may_help(call))
+        for change in plan.changes:
+            for call in _lasting_releases(change):
+                self._plan_step(change, call, earlier, counted=1)
+            for call in change.calls:
+                if not change.is_new or change.kind == "protection":
+                    self._plan_step(change, call, earlier, int(change.is_deleted))
+                earlier[id(change)] += _may_help(call) and not change.is_deleted
+            earlier[id(change)] += change.kind == "VM" and change.is_new
+
+    def confirm_quota(self) -> None:
+        """Ask again about what a node found too much, although the file as a whole fits."""
+        if self._over_quota:
+            time.sleep(SETTLE_SECONDS)
+        for change, call in self._over_quota:
+            if refusal := self._ask(call)["refusal"]:
+                self._report(change, refusal)
+        self._site.raise_problems()
+
+    def _plan_step(self, change: Change, call: Call, earlier: Counter[int], counted: int) -> None:
+        """*earlier* counts the steps by change; *counted* is 1 if this one is among them."""
+        is_vm_deletion = change.is_deleted and change.kind == "VM"
+        if is_vm_deletion:
+            call = call._replace(path=f"{call.path}&force=true")  # It is stopped first.
+        whole, call = call, call._replace(body=call.body and self._without_absent(call.body))
+        refusal = self._plan(change, call)
+        # The other site has judged a protection already.
+        if refusal is None or change.kind == "protection":
+            return
+        has_own = earlier[id(change)] > counted
+        if is_vm_deletion or (earlier.total() <= counted and call == whole):
+            self._refuse(change, call, refusal)
+        elif refusal["code"] == VmCapacityError.code:
+            if has_own or self._may_free_room:
+                self._doubt(change, refusal)
+            else:
+                self._refuse(change, call, refusal)
+        elif refusal["code"] == VmInvalidError.code and not (has_own or _refers_to_others(call)):
+            self._refuse(change, call, refusal)
+
+    def _without_absent(self, body: View) -> View:
+        """Leave out the VMs that the file has yet to create."""
+        found = without_vms({**body, "firewall": body}, self._absent)
+        if "rules" in (firewall := found.pop("firewall")):
+            found["rules"] = firewall["rules"]
+        if isinstance(body.get("vms"), list):
+            found["vms"] = [vm for vm in body["vms"] if vm.lower() not in self._absent]
+        return found
+
+    def _plan(self, change: Change, call: Call) -> responses.PlanRefusal | None:
+        plan = self._ask(call)
+        self.unknown |= dict.fromkeys(plan["unknown"])
+        change.plan = merged([change.plan or merged([]), {**plan, "refusal": None}])
+        if change.is_deleted and change.kind == "VM":
+            disks = [one["subject"] for one in plan["effects"] if one["kind"] == "disk"]
+            change.differences[:0] = [f"disks to the trash: {', '.join(disks)}"] if disks else []
+        if change.hardware_edits and re.fullmatch("PATCH vms/[^/]+", _route(call)):
+            self._note_restart(change, call, plan)
+        effects = [
+            one
+            for one in without_obvious(call.method, call.path, plan["effects"])
+            if one["outcome"] in LOSSES and (one["vm_id"], one["text"]) not in self._said
+        ]
+        self._said |= {(one["vm_id"], one["text"]) for one in effects}
+        change.losses += effects
+        return plan["refusal"]
+
+    def _note_restart(self, change: Change, call: Call, plan: responses.Plan) -> None:
+        """Say when the running guest gets those settings that usually need a restart."""
+        if not self._can_ask or plan["refusal"]:
+            return
+        fields, body = change.hardware_edits, call.body or {}
+        waiting = [*fields] if _needs_restart(plan) else []
+        if len(waiting) > 1:
+            alone = {one: self._ask(call._replace(body={one: body[one]})) for one in fields}
+            waiting = [one for one in fields if alone[one]["refusal"] or _needs_restart(alone[one])]
+        at_once = [one for one in fields if one not in waiting]
+        change.notes[:0] = [
+            f"{when}: {', '.join(keys.VM[one].name for one in names)}"
+            for when, names in (("without a restart", at_once), ("from the next restart", waiting))
+            if names
+        ]
+
+    def _ask(self, call: Call) -> responses.Plan:
+        if not self._can_ask:
+            return merged([])
+        try:
+            return self._cluster.plan(call)
+        except (NodeRefusedError, ResourceMissingError) as error:
+            code = getattr(error, "node_code", error.code)
+            what, why, remedy = error.what, error.why, error.remedy
+            refusal: responses.PlanRefusal = {
+                "code": code,
+                "what": what,
+                "why": why,
+                "remedy": remedy,
+            }
+            return {**merged([]), "refusal": refusal}
+        except (CannotPlanError, NodeDeniedError) as error:
+            # An older node, or a viewer, who may still see the difference.
+            self._can_ask = False
+            why = error.why or error.what
+            return {**merged([]), "unknown": [f"the node made no plan of these changes: {why}"]}
+        except ApiError as error:
+            return unknown_plan(error)
+
+    def _doubt(self, change: Change, refusal: responses.PlanRefusal) -> None:
+        change.notes.append(f"fits only if earlier steps free enough: {_cause(refusal)}")
+
+    def _refuse(self, change: Change, call: Call, refusal: responses.PlanRefusal) -> None:
+        if refusal["code"] != ProjectQuotaError.code:
+            self._report(change, refusal)
+        elif not (self._may_free_room or self._cluster.project_differs):
+            self._over_quota.append((change, call))
+
+    def _report(self, change: Change, refusal: responses.PlanRefusal) -> None:
+        site = self._site
+        entries: dict[str, Entry] = {
+            "VM": site.vms,
+            "network": site.networks,
+            "project": site.projects,
+            "backup schedule": site.schedules,
+            "site": site.partners,
+        }.get(change.kind, {})
+        line = entry.line if (entry := entries.get(change.name.lower())) is not None else 1
+        # Options of other commands are no remedy here.
+        remedy = (
+            f"; {refusal['remedy']}" if refusal["remedy"] and "--" not in refusal["remedy"] else ""
+        )
+        site.report(line, f"{change.name}: {_cause(refusal)}{remedy}")
+
+
+def _lasting_releases(change: Change) -> Iterator[Call]:
+    """The other releases only prepare a later call, whose plan has the result."""
+    for call in () if change.is_deleted else change.releases:
+        if call.method == "DELETE" or call.path.endswith("/stop"):
+            yield call
+
+
+def _route(call: Call) -> str:
+    return f"{call.method} {call.path}"
+
+
+def _may_help(call: Call) -> bool:
+    return not _FREES_NOTHING.fullmatch(_route(call))
+
+
+def _refers_to_others(call: Call) -> bool:
+    return bool(_REFERRING_PATHS.fullmatch(call.path) or _REFERRING & {*(call.body or ())})
+
+
+def _needs_restart(plan: responses.Plan) -> bool:
+    return any(one["outcome"] == "needs_restart" for one in plan["effects"])
+
+
+def _cause(refusal: responses.PlanRefusal) -> str:
+    return ": ".join(filter(None, (refusal["what"], refusal["why"])))
