@@ -41,6 +41,7 @@ nav:
   - Run VMs:
       - guide/virtual-machines.md
       - guide/command-line.md
+      - guide/dry-runs.md
       - guide/web-page.md
       - guide/hosts-in-the-page.md
       - guide/images.md

@@ -9,7 +9,15 @@ from tests.lab.privilege import needs_lab
 pytestmark = [needs_lab, pytest.mark.slow]
 
 STORY = Story(
-    one_host, ["backups.md", "backup-schedules.md", "restoring.md", "live-restore.md", "apply.md"]
+    one_host,
+    [
+        "backups.md",
+        "backup-schedules.md",
+        "restoring.md",
+        "live-restore.md",
+        "apply.md",
+        "dry-runs.md",
+    ],
 )
 
 

@@ -53,26 +53,32 @@ class NodePlans:
         self._over_quota: list[tuple[Change, Call]] = []
         self._said: set[tuple[str, str]] = set()
         self._may_free_room = False
+        self._helpful_steps = 0
         self._can_ask = True
         self.unknown: dict[str, None] = {}
         """What the nodes could not check, in order."""
 
     def plan_new_vms(self, changes: Sequence[Change]) -> None:
-        calls = (call for one in changes for call in (*one.releases, *one.calls))
+        """Call this first, with all *changes* of the file."""
+        calls = [call for one in changes for call in (*one.releases, *one.calls)]
         self._may_free_room = any(_MAY_FREE_ROOM.fullmatch(_route(call)) for call in calls)
+        self._helpful_steps = sum(map(_may_help, calls)) + len(self._absent)
+        is_alone = not (any(map(_may_help, calls)) or self._cluster.project_differs)
         for change in changes:
             if change.creation is None:
                 continue
             wanted = self._site.vms[change.name.lower()]
             path = f"nodes/{quote_segment(wanted['node'])}/vms" if "node" in wanted else "vms"
-            call = Call("POST", path, {**change.creation, "start": wanted["state"] == "running"})
-            refusal = self._plan(change, call)
-            # The request leaves out what depends on other steps, except the project's settings.
-            if refusal and self._cluster.project_differs and refusal["code"] != VmInvalidError.code:
+            # These may need a NIC, which the request may lack.
+            body = {
+                k: one for k, one in change.creation.items() if k not in ("ready", "boot_order")
+            }
+            call = Call("POST", path, body | {"start": wanted["state"] == "running"})
+            if (refusal := self._plan(change, call)) is None:
                 continue
-            if refusal and refusal["code"] == VmCapacityError.code and self._may_free_room:
-                self._doubt(change, refusal)
-            elif refusal:
+            if refusal["code"] == VmCapacityError.code:
+                self._lack_room(change, refusal, self._cluster.project_differs)
+            elif is_alone or refusal["code"] == VmInvalidError.code:
                 self._refuse(change, call, refusal)
 
     def plan_steps(self, plan: Plan) -> None:
@@ -104,21 +110,22 @@ class NodePlans:
         is_vm_deletion = change.is_deleted and change.kind == "VM"
         if is_vm_deletion:
             call = call._replace(path=f"{call.path}&force=true")  # It is stopped first.
-        whole, call = call, call._replace(body=call.body and self._without_absent(call.body))
+        call = call._replace(body=call.body and self._without_absent(call.body))
         refusal = self._plan(change, call)
         # The other site has judged a protection already.
         if refusal is None or change.kind == "protection":
             return
-        has_own = earlier[id(change)] > counted
-        if is_vm_deletion or (earlier.total() <= counted and call == whole):
+        follows_own = earlier[id(change)] > counted
+        if _refers_to_others(call):
+            # Also later steps count: a reference is added once its VM has arrived.
+            is_final = earlier.total() <= counted and self._helpful_steps <= _may_help(call)
+        else:
+            is_invalid = refusal["code"] == VmInvalidError.code
+            is_final = earlier.total() <= counted or (is_invalid and not follows_own)
+        if is_vm_deletion or is_final:
             self._refuse(change, call, refusal)
         elif refusal["code"] == VmCapacityError.code:
-            if has_own or self._may_free_room:
-                self._doubt(change, refusal)
-            else:
-                self._refuse(change, call, refusal)
-        elif refusal["code"] == VmInvalidError.code and not (has_own or _refers_to_others(call)):
-            self._refuse(change, call, refusal)
+            self._lack_room(change, refusal, follows_own)
 
     def _without_absent(self, body: View) -> View:
         """Leave out the VMs that the file has yet to create."""
@@ -186,8 +193,11 @@ class NodePlans:
         except ApiError as error:
             return unknown_plan(error)
 
-    def _doubt(self, change: Change, refusal: responses.PlanRefusal) -> None:
-        change.notes.append(f"fits only if earlier steps free enough: {_cause(refusal)}")
+    def _lack_room(self, change: Change, refusal: responses.PlanRefusal, may_change: bool) -> None:
+        if may_change or self._may_free_room:
+            change.notes.append(f"fits only if earlier steps free enough: {_cause(refusal)}")
+        else:
+            self._report(change, refusal)
 
     def _refuse(self, change: Change, call: Call, refusal: responses.PlanRefusal) -> None:
         if refusal["code"] != ProjectQuotaError.code:
