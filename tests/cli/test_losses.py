@@ -97,3 +97,16 @@ def test_a_thousand_effects_take_a_few_lines_and_hide_no_kind(command: Run, rest
     assert lines[6].endswith("vm19 and 480 more)")
     assert lines[7] == "db loses fail-over\ufffd"
     assert "9000 more effects" in lines[8]
+
+
+def test_a_promise_that_a_later_step_renews_is_shown_with_its_new_terms(
+    command: Run, rest: Answers
+) -> None:
+    ended = effect("web", "ends", "port", "loses its published port tcp:80", "tcp:80")
+    renewed = effect("web", "begins", "port", "gets its published port tcp:80 (open)", "tcp:80")
+    other = effect("web", "begins", "autostart", "gets autostart")
+    rest.in_turn[f"{API}/vms/web/pause"] = [
+        (200, vm_view(plan=plan_of(*effects))) for effects in ([ended], [renewed, other])
+    ]
+    err = command("vm", "pause", "web", "web")[2]
+    assert err.splitlines() == [f"novacron: warning: {one['text']}" for one in (ended, renewed)]

@@ -177,7 +177,7 @@ vms: {web: {description: shop, firmware: uefi, user_data: "", disks: {root: {siz
     assert_round_trip(node, "db")
 
 
-def test_a_file_reaches_all_nodes_and_continues_after_a_failure(hosts, tmp_path):
+def test_a_file_reaches_all_nodes_unless_a_vm_fits_on_none(hosts, tmp_path):
     one, two = hosts
     import_debian(one)
     site = """
@@ -186,7 +186,8 @@ vms:
   a: {<<: *small, away_from: b, tags: prod}
   b: {<<: *small, away_from: a, memory: 9T}
 """
-    assert "stopped at VM b" in apply(two, site, fails=1)
+    assert "nothing was changed" in apply(two, site, fails=1)
+    assert one.ask("vms")["vms"] == two.ask("vms")["vms"] == []
     converge(two, site.replace("9T", "64M"))
     a, b = one.ask("vms/a"), one.ask("vms/b")
     assert (a["node"], a["away_from"], b["node"], b["state"]) == (

@@ -38,9 +38,9 @@ _FREES_NOTHING: Final = re.compile(
 )
 """No other step is refused for lack of these."""
 _MAY_FREE_ROOM: Final = re.compile(r"DELETE vms/.*|PATCH vms/[^/]+|POST vms/.*/(stop|move)")
-_REFERRING: Final = {*keys.RELATIONS, "publish", "network", "ips", "mac", "trunk", "pool"}
+_REFERRING: Final = {*keys.RELATIONS, "publish", "ready", "pci_devices"}
 _REFERRING_PATHS: Final = re.compile(r"(?!vms/).*|.*/(firewall|nics.*|cdroms/.*|start)")
-"""With these fields and paths, a request may be invalid because of other VMs, networks or projects."""
+"""With these fields and paths, a request may be refused because of other VMs or networks."""
 
 
 class NodePlans:
@@ -115,17 +115,28 @@ class NodePlans:
         # The other site has judged a protection already.
         if refusal is None or change.kind == "protection":
             return
-        follows_own = earlier[id(change)] > counted
-        if _refers_to_others(call):
-            # Also later steps count: a reference is added once its VM has arrived.
-            is_final = earlier.total() <= counted and self._helpful_steps <= _may_help(call)
-        else:
-            is_invalid = refusal["code"] == VmInvalidError.code
-            is_final = earlier.total() <= counted or (is_invalid and not follows_own)
-        if is_vm_deletion or is_final:
+        follows_own, is_first = earlier[id(change)] > counted, earlier.total() <= counted
+        # Also later steps count: a reference is added once its VM has arrived.
+        is_alone = is_first and self._helpful_steps <= _may_help(call)
+        if is_vm_deletion or is_alone:
             self._refuse(change, call, refusal)
         elif refusal["code"] == VmCapacityError.code:
             self._lack_room(change, refusal, follows_own)
+        elif not (follows_own or _REFERRING_PATHS.fullmatch(call.path)):
+            self._refuse_own_fields(change, call, refusal)
+
+    def _refuse_own_fields(
+        self, change: Change, call: Call, refusal: responses.PlanRefusal | None
+    ) -> None:
+        """Report what a node has against those fields of *call* that no other step bears on."""
+        if call.body and _REFERRING & call.body.keys():
+            own = {field: one for field, one in call.body.items() if field not in _REFERRING}
+            call = call._replace(body=own)
+            refusal = self._ask(call)["refusal"] if own else None
+        if refusal and (
+            refusal["code"] == VmInvalidError.code or not self._cluster.project_differs
+        ):
+            self._refuse(change, call, refusal)
 
     def _without_absent(self, body: View) -> View:
         """Leave out the VMs that the file has yet to create."""
@@ -235,10 +246,6 @@ def _route(call: Call) -> str:
 
 def _may_help(call: Call) -> bool:
     return not _FREES_NOTHING.fullmatch(_route(call))
-
-
-def _refers_to_others(call: Call) -> bool:
-    return bool(_REFERRING_PATHS.fullmatch(call.path) or _REFERRING & {*(call.body or ())})
 
 
 def _needs_restart(plan: responses.Plan) -> bool:

@@ -54,7 +54,8 @@ def compare_vm(site: Site, cluster: Cluster, vm: responses.Vm, wanted: View) -> 
     change = Change("VM", vm["name"])
     current = prune_devices(site, change, wanted, current)
     _VmComparison(site, change, fields, current).run()
-    if vm["restart_needed"] and not change.calls:
+    if vm["restart_needed"] and (change.hardware_edits or not change.calls):
+        change.hardware_edits = []  # The node would not tell them from those that wait already.
         change.notes.append(restart_hint(cluster.full_name(vm["name"])))
     return change, current
 

@@ -16,7 +16,6 @@ from novacron.cli.declarative.cluster import Cluster, View, is_reachable
 from novacron.cli.declarative.history import note_history, note_open_policies
 from novacron.cli.declarative.nic_checks import NicChecks
 from novacron.cli.declarative.site import Entry, Site
-from novacron.cli.declarative.values import write_size
 from novacron.cli.declarative.vm_changes import IMAGE_KINDS, compare_vm
 from novacron.cli.declarative.vm_creation import (
     check_hardware,
@@ -81,14 +80,16 @@ class _Planner:
         before = len(self._site.problems)
         change = Change("VM", wanted.name, is_new=True)
         self._check(wanted, {}, change)
-        self._check_boot_source(wanted)
+        for field in IMAGE_KINDS.keys() & wanted.keys():
+            self._check_image(wanted.line_of(field), wanted[field], IMAGE_KINDS[field])
         if len(self._site.problems) == before:
             request = self._request_for_now(wanted)
             with contextlib.suppress(NodeDeniedError):  # A viewer may still see the difference.
                 if not self._cluster.project_differs:
                     self._check_placement(wanted, request)
             if self._cluster.record is None and self._cluster.project_differs:
-                check_hardware(request)  # No node plans a VM in a project that does not exist yet.
+                check_hardware(request)
+                change.notes.append("no node can check it before its project exists")
             else:
                 change.creation = request
         hidden = {key.name for key in keys.VM.values() if key.hidden}
@@ -122,7 +123,7 @@ class _Planner:
                     self._check_pool(entry["pool"])
         for iso, inserted in zip_longest(wanted.get("isos", ()), current.get("isos", ())):
             if iso and self._cluster.image_name(iso, current.get("images", ())) != inserted:
-                self._checked_image(wanted.line_of("isos"), iso, "iso")
+                self._check_image(wanted.line_of("isos"), iso, "iso")
         nics = self._nic_checks.check(wanted, current, change)
         self._check_boot_order(wanted, current, nics)
         return nics
@@ -151,33 +152,10 @@ class _Planner:
                     f"boot_order: no device {name}; choose from {', '.join(sorted(devices))}",
                 )
 
-    def _check_boot_source(self, wanted: Entry) -> None:
-        report, root = self._site.report, wanted.get("disks", {}).get(ROOT_DISK)
-        if root is None and not any(map(wanted.get, ("image", "kernel", "isos"))):
-            report(
-                wanted.line,
-                f"{wanted.name} is new, and needs an image, isos, a kernel or a disk named root",
-            )
-        for field in ("initrd", "append"):
-            if wanted.get(field) and "kernel" not in wanted:
-                report(wanted.line_of(field), f"{field} needs a kernel")
-        for field in IMAGE_KINDS.keys() & wanted.keys():
-            image = self._checked_image(wanted.line_of(field), wanted[field], IMAGE_KINDS[field])
-            if (
-                image
-                and field == "image"
-                and root
-                and 0 < root.get("size_bytes", 0) < image["size_bytes"]
-            ):
-                report(
-                    root.line_of("size_bytes"),
-                    f"size: the image needs at least {write_size(image['size_bytes'])}",
-                )
-
-    def _checked_image(self, line: int, reference: str, kind: str) -> responses.ClusterImage | None:
+    def _check_image(self, line: int, reference: str, kind: str) -> None:
         image = self._cluster.find_image(reference)
         if image is None and kind == "disk" and is_catalog_name(reference):
-            return None  # The scheduler checks the name, and downloads the image.
+            return  # The scheduler checks the name, and downloads the image.
         if image is None:
             option = " --kind boot" if kind == "boot" else ""
             self._site.report(
@@ -185,7 +163,6 @@ class _Planner:
             )
         elif image["kind"] != kind:
             self._site.report(line, f"image {reference} is of kind {image['kind']}, not {kind}")
-        return image
 
     def _request_for_now(self, wanted: Entry) -> View:
         """Return the request for a new VM, without what the file has yet to create or change."""

@@ -35,6 +35,7 @@ SEEDS = [POLICY_SEED, PORT_SEED, KEPT_NIC_SEED, *range(FIRST, LAST + 1)]
 OWN_TO_EACH = {"id", "created_at", "console_log", "managed_by", "next_run_at", "problems"}
 OWN_TO_EACH |= {"guest_uuid", "generation_id", "vms_by_id"}
 SHOWN_ELSEWHERE = {
+    "promises",
     "name",
     "disks",
     "nics",

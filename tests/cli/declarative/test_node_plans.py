@@ -1,0 +1,74 @@
+"""``apply`` shows what the nodes plan for each step, and changes nothing if they would refuse one."""
+
+import json
+from unittest.mock import patch
+
+import pytest
+
+from novacron.cli.client import NodeClient
+from novacron.cli.client_errors import CannotPlanError
+from tests.cli.declarative.real_cluster import in_thread, real_cluster
+
+pytestmark = pytest.mark.slow
+
+SMALL = {"state": "stopped", "memory": "64M", "disks": {"root": {"size": "1M"}}}
+PRUNE = ("--prune", "--yes")
+
+
+def site(**vms):
+    schedules = {"nightly": {"tags": ["prod"], "at": "02:00"}}
+    declared = {name: SMALL | keys for name, keys in vms.items()}
+    return {"name": "shop", "vms": declared, "backup_schedules": schedules}
+
+
+def losses_are_shown_once(cluster):
+    smaller = site(web={"tags": []})
+    shown = cluster.apply(smaller, "--prune", "--dry-run")
+    assert "- VM db\n    disks to the trash: root\n" in shown
+    assert "warning: web loses its start after db" in shown
+    assert shown.count("warning: web loses its backups by schedule nightly") == 1
+    assert "loses disk root" not in shown
+    items = json.loads(cluster.apply(smaller, "--prune", "--dry-run", "--json"))["items"]
+    assert {one["kind"] for one in items[0]["plan"]["effects"]} >= {"vm", "disk", "start_order"}
+
+
+def a_refusal_comes_before_the_pruning(cluster):
+    for vms, cause in (
+        ({"web": {"cpu_model": "abacus"}}, "abacus"),
+        ({"web": {"cpu_model": "abacus", "after": ["new"]}, "new": {}}, "abacus"),
+        ({"web": {}, "new": {"firmware": "bios", "secure_boot": True}}, "UEFI"),
+        ({"web": {}, "new": {"append": "quiet"}}, "kernel"),
+        ({"web": {}, "new": {"disks": {}}}, "boot source"),
+    ):
+        error = cluster.attempt(site(**vms), *PRUNE).error
+        assert "nothing was changed" in error.what
+        assert cause in error.why
+        assert cluster.names("vms") == ["db", "web"]
+
+
+def room_is_checked_unless_earlier_steps_may_free_it(cluster):
+    huge = {"state": "running", "memory": "9T"}
+    error = cluster.attempt(site(db={}, web={}, small={}, new=huge)).error
+    assert "nothing was changed" in error.what
+    assert cluster.names("vms") == ["db", "web"]
+    shown = cluster.apply(site(web={}, new=huge), "--prune", "--dry-run")
+    assert "fits only if earlier steps free enough" in shown
+
+
+def an_older_node_applies_the_file_without_a_plan(cluster):
+    with patch.object(NodeClient, "plan", side_effect=CannotPlanError("no", why="too old")) as plan:
+        shown = cluster.apply(site(web={"tags": []}), *PRUNE)
+    assert (plan.call_count, cluster.names("vms")) == (1, ["web"])
+    assert "unknown: the node made no plan of these changes: too old" in shown
+
+
+async def test_the_nodes_plan_a_file(tmp_path):
+    def check(cluster):
+        cluster.apply(site(db={}, web={"tags": ["prod"], "after": ["db"]}))
+        losses_are_shown_once(cluster)
+        a_refusal_comes_before_the_pruning(cluster)
+        room_is_checked_unless_earlier_steps_may_free_it(cluster)
+        an_older_node_applies_the_file_without_a_plan(cluster)
+
+    async with real_cluster(tmp_path) as cluster:
+        await in_thread(check, cluster)
