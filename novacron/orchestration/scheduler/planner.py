@@ -75,7 +75,11 @@ class CreatePlanner:
                 return plan
         else:
             await self.check_outline(request, 0, replaced)
-        images = await self._fetcher.records(request)
+        # The cluster's record of an image that has yet to be fetched names no pool.
+        images = {
+            key: image if image.pool else image.model_copy(update={"pool": request.pool})
+            for key, image in (await self._fetcher.records(request)).items()
+        }
         request = with_references(request, {key: image.id for key, image in images.items()})
         if is_catalog_name(request.image):  # Its size is unknown until it is downloaded.
             size = {"image": None, "disk_bytes": request.disk_bytes or MIB}
