@@ -14,6 +14,7 @@ from typing import Any, get_args, get_origin
 
 from pydantic import BaseModel, ValidationError
 
+from novacron.api.operations.plans import NAME_PREFIX
 from novacron.api.projects.fields import kinds_of
 from novacron.orchestration.networks.firewall_rules import rule_id
 from novacron.parsing.project_names import DEFAULT_PROJECT, full_name
@@ -155,6 +156,7 @@ BY_FIELD: dict[str, Naming] = {
     "nic": _nic,
     "image.list sha256": _whole_id("disk image", 1),
     "cluster.image.list sha256": _whole_id("disk image", 1),
+    "cluster.vm.check ids": _whole_id("vm"),
     "backup.delete backup": _whole_id("backup"),
     "backup.read backup": _whole_id("backup"),
     "login.read id": _whole_id("login"),
@@ -203,12 +205,17 @@ def _text_paths(record: type[BaseModel]) -> Iterator[str]:
             yield name
 
 
+def subject_of(row: Row) -> str:
+    """Return the name of the row, or of the change whose dry run it is."""
+    return row.name.removeprefix(NAME_PREFIX)
+
+
 def namings_of(row: Row) -> dict[str, Naming | None]:
     """Return the fields of an open operation that may name something; None if it is unknown how."""
     kinds, found = kinds_of(row.access.fields), {}
     # The filters of lists look nothing up; tests/api/lists has them with members.
     for path in _text_paths(getattr(row, "handler_record", row.request_record)()):
-        keys = f"{row.name} {path}", path.rpartition(".")[2]
+        keys = f"{subject_of(row)} {path}", path.rpartition(".")[2]
         if kind := kinds.get(path):
             if kind not in KINDS_OF_NO_PROJECT:
                 found[path] = BY_KIND.get(kind)
@@ -254,6 +261,7 @@ def example(row: Row, own: Holding, url: str) -> Json:
     return found | {
         "vm.create": new_vm,
         "vm.create.plan": new_vm,
+        "vm.replace": new_vm,
         "vm.clone": {"start": False},
         "vm.disk.resize": {"grow_bytes": MIB},
         "vm.disk.limit": {"limit_iops": 100},
@@ -267,7 +275,7 @@ def example(row: Row, own: Holding, url: str) -> Json:
         "account.token.read": {"id": own.id("own token")},
         "event.list": {"after": 0},
         "event.follow": {"after": 0},
-    }.get(row.name, {})
+    }.get(subject_of(row), {})
 
 
 _PROXMOX = "name: db\nmemory: 64\nsata0: local:disk,size=1M\nnet0: virtio=52:54:00:00:00:09\n"

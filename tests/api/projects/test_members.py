@@ -422,10 +422,10 @@ async def test_each_kind_of_caller_has_its_projects(
             # The calls that log a person in are public, whatever token comes with them.
             if RULES[row.action].role not in (None, Role.ANONYMOUS):
                 assert (await member.request(row.method, path)).status_code == 403, row.name
-        declared = access_of(VmOperations.stop)
-        monkeypatch.setattr(VmOperations.stop, "access", declared._replace(fields="vm:vm force"))
-        response = await member.post("/vms/web/stop", json={"timeout": 5})
-        assert "timeout is closed" in response.json()["detail"]
+        declared = access_of(VmOperations.log)
+        monkeypatch.setattr(VmOperations.log, "access", declared._replace(fields="vm:vm"))
+        response = await member.get("/vms/web/log?bytes=5")
+        assert "bytes is closed" in response.json()["detail"]
         monkeypatch.delattr(VmOperations.view, "access")
         assert (await member.get("/vms/web")).status_code == 403
     async with node.client(await token(node, "shop", role="viewer")) as viewer:

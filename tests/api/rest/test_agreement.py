@@ -180,5 +180,6 @@ def test_the_openapi_document_describes_every_response_type() -> None:
     kinds -= {kind for kind in kinds if kind.__module__ == responses.task_results.__name__}
     parts = {"ListedSettings", "OtherSettings", "OnNode", "MeasuredPath", "UsageFigures"}
     parts |= {"TokenMetadata", "TokenOrigin", "ImageFile", "Commitment", "CopyAge", "Page"}
+    parts |= {"Planned", "VmPromises"}
     for kind in (kind for kind in kinds if kind.__name__ not in parts):
         assert schemas[kind.__name__]["description"]
