@@ -7,6 +7,7 @@ from novacron.orchestration.frame.records.pairings import PAIRINGS
 from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.host.hooks import SiteVm
 from novacron.orchestration.sites.copies.records import COPIES
+from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.record import Record
 from novacron.units import VmId
 
@@ -30,13 +31,18 @@ class SiteVmNames:
         self._renew()
         entries = {entry.id: entry for entry in self._by_name.get(name.lower(), {}).values()}
         pairings = self._cluster.view(PAIRINGS).values()
-        sites = {pairing.id: pairing.name for pairing in pairings if pairing.state != "revoked"}
+        sites = {pairing.id: pairing for pairing in pairings if pairing.state != "revoked"}
         primaries = self._cluster.view(PRIMARIES)
-        return [
-            SiteVm(id, entry.name, sites[entry.pairing])
-            for id, entry in entries.items()
-            if entry.pairing in sites and not (id in primaries and primaries[id].is_here)
-        ]
+        found = []
+        for id, entry in entries.items():
+            site, primary = sites.get(entry.pairing), primaries.get(id)
+            if site is None or (primary and primary.is_here):
+                continue
+            # Otherwise the partner's project has only its name in common with the one here.
+            has_left = primary is not None and primary.former and not primary.is_disowned
+            if has_left or project_of(name) in (DEFAULT_PROJECT, *site.grants.projects):
+                found.append(SiteVm(id, entry.name, site.name))
+        return found
 
     def _renew(self) -> None:
         has_new_copies = self._cluster.renew_subscription(COPIES, self._index_copy)
