@@ -54,6 +54,7 @@ from tests.api.projects.probes import (
     example,
     forged_archive,
     namings_of,
+    subject_of,
     with_value,
 )
 from tests.api.projects.routes import ROWS, Answer, Clients, Route, Row, path_fields, routes_of
@@ -405,8 +406,13 @@ class Walk:
 
     async def own_references(self) -> None:
         """Each request must get further with an own resource than with any foreign one."""
+        # Dry runs come first, and deletions last, so that each finds what it names.
         cases = sorted(
-            fields_that_name(), key=lambda case: getattr(case[0], "method", "") == "DELETE"
+            fields_that_name(),
+            key=lambda case: (
+                subject_of(case[0]) == case[0].name,
+                getattr(case[0], "method", "") == "DELETE",
+            ),
         )
         for row, path, naming in self.half(cases):
             turn = next(self._turns)
