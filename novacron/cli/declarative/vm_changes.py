@@ -11,9 +11,10 @@ from novacron.cli.declarative.changes import Call, Change, Comparison, inline
 from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.pruned_devices import prune_devices
 from novacron.cli.declarative.site import Site
-from novacron.cli.declarative.values import write_rule
+from novacron.cli.declarative.values import limits_ports, write_rule
 from novacron.cli.declarative.vm_firmware import take_firmware
 from novacron.cli.declarative.vm_state import (
+    GONE_PEER,
     NEEDS_STOP,
     ROOT_DISK,
     attachment,
@@ -272,6 +273,8 @@ class _VmComparison:
     def _compare_firewall(self, wanted: View, current: View) -> None:
         firewall = Comparison(self._change, keys.FIREWALL, wanted, current, "firewall: ")
         # A rule for a VM at another site looks dead, but matches again when the VM returns.
+        if _lacks_only_needless_rules(wanted, current):
+            firewall.differing.pop("rules", None)
         prunes = self._site.prunes and not self._site.away
         if "rules" in wanted and current["dead_rules"] and prunes:
             firewall.differing["rules"] = wanted["rules"]
@@ -288,3 +291,18 @@ class _VmComparison:
                 for line in [*difflib.unified_diff(old, new, n=0)][2:]
                 if line[0] in "+-"
             ]
+
+
+def _lacks_only_needless_rules(wanted: View, current: View) -> bool:
+    """A port needs no interim rule while the rule for its absent peer is still stored."""
+    interim = wanted.get("interim_rules", ())
+    dead = {
+        rule["traffic"]
+        for rule in current["stored_rules"]
+        if (rule["peer"] or "").endswith(GONE_PEER) and limits_ports(rule)
+    }
+    return (
+        bool(interim)
+        and all(rule["traffic"] in dead for rule in interim)
+        and keys.FIREWALL["rules"].same(wanted["rules"][: -len(interim)], current["rules"])
+    )

@@ -59,17 +59,24 @@ def referenced_vms(wanted: View) -> dict[str, str]:
 
 
 def without_vms(wanted: View, absent: Collection[str]) -> dict[str, Any]:
-    """Return *wanted* without its references to VMs that do not exist yet."""
+    """Return *wanted* without its references to VMs that do not exist yet.
+
+    The firewall's ``interim_rules`` are those at the end of its rules that stand in for others.
+    """
     found = dict(wanted)
     for field in found.keys() & RELATIONS:
         found[field] = [name for name in found[field] if name.lower() not in absent]
     if rules := found.get("firewall", {}).get("rules"):
         kept = [rule for rule in rules if peer_name(rule, "vm") not in absent]
-        if found["firewall"].get("inbound") == "deny":
-            # Without its rule, a published port would be open to everyone meanwhile.
-            missing = (rule for rule in rules if rule not in kept and limits_ports(rule))
-            kept += [rule | {"action": "deny", "peer": None} for rule in missing]
-        found["firewall"] = found["firewall"] | {"rules": kept}
+        # Without its rule, a published port would be open to everyone meanwhile.
+        closing = [
+            rule | {"action": "deny", "peer": None}
+            for rule in rules
+            if rule not in kept and limits_ports(rule)
+            if found["firewall"].get("inbound") == "deny"
+        ]
+        interim = [*found["firewall"].get("interim_rules", ()), *closing]
+        found["firewall"] = found["firewall"] | {"rules": kept + closing, "interim_rules": interim}
     return found
 
 

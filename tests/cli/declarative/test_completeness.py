@@ -1,9 +1,12 @@
 """Every stored field has a key in an apply file, or is declared as left out, with the reason."""
 
+from unittest.mock import patch
+
 import pytest
 import yaml
 
 from novacron.cli.declarative import keys, vm_export
+from novacron.cli.declarative.cluster import Cluster
 from novacron.cli.declarative.values import read_rule
 from novacron.cli.declarative.vm_creation import without_vms
 from novacron.orchestration.backups.records import Schedule
@@ -150,10 +153,16 @@ def keep_ports_closed(cluster):
     ports = [f"0.0.0.0:{port}:{port}" for port in (5001, 5002, 5003, 5004)]
     rules = ["allow tcp:5001 from web", "allow tcp:5002 from 192.0.2.1"]
     firewall = {"rules": rules, "closed_ports": ["5003/tcp"]}
-    cluster.apply(site(db=vm | {"publish": ports, "firewall": firewall, "near": ["web"]}, web=vm))
+    both = site(db=vm | {"publish": ports, "firewall": firewall, "near": ["web"]}, web=vm)
+    cluster.apply(both)
     assert open_ports() == ["tcp:5004"]
     cluster.ask("vms/web", "DELETE")
     cluster.wait_until_released()
+
+    # The rule for a VM at another site looks the same, and must match again when that returns.
+    status = cluster.ask("site-status") | {"away": [{"id": "1", "name": "web", "site": "dr"}]}
+    with patch.object(Cluster, "site_status", status):
+        assert "nothing to change" in cluster.apply(both)
 
     printed = cluster.as_yaml("db")
     assert "# Without the firewall rule `allow tcp:5001 from web (gone)`" in printed
