@@ -224,14 +224,17 @@ class ClusterRestores:
             own = [vm for vm in vms if project_of(vm.name) == name]
             try:
                 rules = await self._projects.rules()
-                if await rules.revive(name, own, "restored from backups", dry_run=dry_run):
+                is_new = await rules.revive(name, own, "restored from backups", dry_run=dry_run)
+                if is_new:
                     outcome.notes.append(
                         f"project {name} {'would be' if dry_run else 'was'} created without a "
                         "quota, and allows what its VMs need"
                     )
                 if not dry_run:
                     choices = [one.choice for one in plan.vms if project_of(one.vm.name) == name]
-                    await giving.give_restored(self._library, index.backups, choices, name)
+                    await giving.give_restored(
+                        self._library, index.backups, choices, name, is_revived=is_new
+                    )
             except NovaCronError as exc:
                 outcome.failures.append(f"project {name}: {exc}")
 

@@ -135,12 +135,23 @@ def without_predecessors(library: BackupLibrary, selection: Selection) -> Select
 
 
 async def give_restored(
-    library: BackupLibrary, backups: Sequence[Backup], choices: Sequence[Choice], name: str
+    library: BackupLibrary,
+    backups: Sequence[Backup],
+    choices: Sequence[Choice],
+    name: str,
+    *,
+    is_revived: bool,
 ) -> None:
-    """Give the project *name* the unowned backups of the VMs that ``restore --all`` puts there."""
-    owners = library.owners()
+    """Give the project *name* the unowned backups of the VMs that ``restore --all`` puts there.
+
+    Unless the command has just created it, it gets none of a project that this cluster has deleted.
+    """
+    owners, cluster = library.owners(), library.cluster_id()
+    deletion = None if is_revived else library.cluster.view(DELETIONS).get(name)
     unowned: dict[str, list[Backup]] = {}
     for backup in backups:
+        if deletion and backup.cluster == cluster and backup.created_at <= deletion.at:
+            continue
         if project_of(backup.vm_name) == name and owners.owner(backup) is None:
             unowned.setdefault(backup.vm_id, []).append(backup)
     chosen = set()

@@ -99,3 +99,19 @@ async def test_restore_all_gives_them_to_the_project_that_it_creates(
     result = (await call(node, "POST", f"{TARGET}/restore-all", {}))["result"]
     assert result["restored"] == ["lab_payroll"]
     assert await owners(node) == [("lab_payroll", "lab")]
+
+
+async def test_restore_all_gives_a_later_project_none_although_it_has_had_the_vm(
+    node: Node, backup: Json
+) -> None:
+    await call(node, "PATCH", "/vms/lab_payroll", {"name": "default_payroll"})
+    await call(node, "DELETE", "/projects/lab")
+    await add_project("lab", node, allows=ALLOWS)
+    await call(node, "PATCH", "/vms/payroll", {"name": "lab_payroll"})
+    # This backup's outline shows payroll in the later project.
+    await create_vm(node, "web")
+    await call(node, "POST", "/vms/web/backups", VAULT)
+    await call(node, "DELETE", "/vms/lab_payroll")
+    result = (await call(node, "POST", f"{TARGET}/restore-all", {}))["result"]
+    assert result["restored"] == ["lab_payroll"]
+    assert await owners(node) == [("lab_payroll", None), ("web", "default")]
