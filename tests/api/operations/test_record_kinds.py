@@ -164,6 +164,27 @@ def test_a_protection_returns_without_shortening_any_history():
     parsed(plan.notes[key]["command"])
 
 
+def test_a_protection_returns_only_for_what_no_other_has_got_since():
+    def protection(name, pairing="p", **covered):
+        policy = Policy(every_seconds=60, keep_seconds=3600)
+        made = Protection(name=name, pairing=pairing, policy=policy, created_at=0, **covered)
+        return PROTECTIONS.put(made.key, made)
+
+    saved = [
+        protection("old", vms={"1": "db", "2": "web"}, tags=("prod", "test")),
+        protection("replaced", tags=("gold",)),
+    ]
+    live = [
+        protection("new", vms={"1": "db"}, tags=("prod", "gold")),
+        protection("far", "q", vms={"2": "web"}),
+    ]
+    plan = plan_of(saved, live)
+    [restored] = (PROTECTIONS.decode(value) for _, value in plan.puts)
+    assert (restored.vms, restored.tags) == ({"2": "web"}, ("test",))
+    skipped = [one.partition(" in ")[0] for one in plan.skipped]
+    assert skipped == ["VM db", "tag prod", "tag gold"]
+
+
 def test_a_restored_import_deletes_no_vm_and_starts_no_original():
     names = ("source", "origin", "source_id", "source_name", "vm_name", "node", "node_name")
     copying = Import(vm_id="1", state="copying", restarts=True, **dict.fromkeys(names, "db"))

@@ -136,17 +136,34 @@ class Progress(SharedRecord):
 def _restore(restore: Restore, key: str, protection: Protection) -> Decision:
     """The protection returns with the longest history, so that it shortens that of no copy.
 
-    Leaving it out would delete more: the copies of VMs without a protection expire.
+    Leaving it out would delete more: the copies of VMs without a protection expire. It does not
+    return for a VM or tag that another has since got, whose settings it might displace.
     """
     pairings = (*restore.live(PAIRINGS).values(), *restore.saved(PAIRINGS).values())
     site = next((one.name for one in pairings if one.id == protection.pairing), "SITE")
     policy = protection.policy.model_copy(update={"keep_seconds": MAX_KEEP_SECONDS})
+    others = [
+        one for one in restore.live(PROTECTIONS).values() if one.pairing == protection.pairing
+    ]
+    taken_ids = {id for one in others for id in one.vms}
+    taken_tags = {tag for one in others if one.project == protection.project for tag in one.tags}
+    vms = {id: name for id, name in protection.vms.items() if id not in taken_ids}
+    tags = tuple(tag for tag in protection.tags if tag not in taken_tags)
+    taken = [f"VM {name}" for id, name in protection.vms.items() if id in taken_ids]
+    taken += (f"tag {tag}" for tag in protection.tags if tag in taken_tags)
+    skipped = tuple(
+        f"{one} in protection {protection.name} at site {site}: another protection has it now"
+        for one in taken
+    )
+    if taken and not (vms or tags):
+        return Decision(None, skipped=skipped)
     return Decision(
-        protection.model_copy(update={"policy": policy}),
+        protection.model_copy(update={"policy": policy, "vms": vms, "tags": tags}),
         Note(
             f"protection {protection.name} at site {site}, which sends rounds again, and keeps their history for {MAX_KEEP_SECONDS // 86_400} days until you shorten it",
             f"novacron site protect --name {protection.name} --to {site} --keep {protection.policy.keep_seconds}s",
         ),
+        skipped,
     )
 
 
