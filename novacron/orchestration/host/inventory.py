@@ -89,6 +89,8 @@ class Inventory:
         self._remote_names: Mapping[VmId, str] = {}
         self.past_names: dict[str, int] = {}
         """The names that VMs had here and that look like an id prefix, as :func:`name_bits`."""
+        self.on_past_name: Callable[[str], None] = lambda name: None
+        """Called by :meth:`remember_name`, of whose names the observers learn nothing."""
         self._remote_ids_by_name: dict[str, list[VmId]] | None = None
 
     async def open(self) -> None:
@@ -298,6 +300,13 @@ class Inventory:
                 await self._remember_name(vm.name)
             await self._records.apply(Remove("machine", id))
             self.uncache(id)
+
+    async def remember_name(self, name: str) -> None:
+        """Keep the *name* of another site's VM from ever passing for a prefix of an id."""
+        if may_be_prefix(name):
+            async with self._writing:
+                await self._remember_name(name)
+            self.on_past_name(name)
 
     async def _remember_name(self, name: str) -> None:
         """Call this before a VM loses *name*, which must then not pass for a prefix of an id."""

@@ -72,6 +72,7 @@ class PastVms:
             after=cluster.wait_started,
         )
         inventory.observers.append(self._note_name)
+        inventory.on_past_name = lambda name: self._publish_names([name])
 
     def project_of(self, id: str) -> str | None:
         """Return the project of the VM *id* if it is known to be gone."""

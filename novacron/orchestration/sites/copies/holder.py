@@ -42,7 +42,7 @@ class HeldCopy(Stored):
 class Holder:
     def __init__(self, host: Host, context: NodeContext) -> None:
         self._records, self._pools, self._events = host.records, host.pools, host.events
-        self._own, self._cluster = context.own, context.cluster
+        self._own, self._cluster, self._inventory = context.own, context.cluster, host.inventory
         self.limit = StorageLimit(context.cluster)
         self._stores: dict[str, CopyStore] = {}
         self._held: dict[str, Copy] = {}
@@ -198,6 +198,7 @@ class Holder:
             self._held[copy.key] = copy
 
     async def _delete_files(self, copy: Copy) -> None:
+        await self._inventory.remember_name(copy.name)
         # Also a pool that was removed by force must not keep the VM from getting a new copy.
         if copy.pool in self._pools.configured().keys() - self._pools.given_up:
             await self.store(copy.pool).delete(self.stored(copy))

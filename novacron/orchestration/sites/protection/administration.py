@@ -15,6 +15,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.costs import cost_of_round
 from novacron.orchestration.host.promises import Change, Loss, RecordChange
+from novacron.orchestration.nodes.past_vms import was_vm_name
 from novacron.orchestration.nodes.vm_history.core import KnownVm
 from novacron.orchestration.sites.copies.messages import (
     CHECK,
@@ -45,7 +46,7 @@ from novacron.pacing import clock
 from novacron.parsing.project_names import project_of
 from novacron.record import Record
 from novacron.tasks import conditions
-from novacron.tasks.references import best_matches, find
+from novacron.tasks.references import as_name, best_matches, find
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK
@@ -350,6 +351,7 @@ class Administration:
     async def discard(self, request: OfSiteCopy) -> tuple[str, str]:
         """Return the name and the id of the VM whose copy it was."""
         found = await self._find(request, held_only=True)
+        await self._host.inventory.remember_name(found.name)  # Its holder may be down.
         await self._copies.discard(copy_key(found.pairing.id, found.vm_id))
         return found.name, found.vm_id
 
@@ -376,6 +378,8 @@ class Administration:
             *(one.name for one in held),
             *(one.name for one in sent),
         }
+        if was_vm_name(self._host.inventory, self._cluster, request.source):
+            taken.add(as_name(request.source))  # A repeated discard must not hit another copy.
         matches: list[_Found] = []
         for pairing in by_id:
             names = {id: one.name for (site, id), one in known.items() if site == pairing}

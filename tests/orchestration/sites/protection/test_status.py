@@ -262,3 +262,15 @@ async def test_the_status_visits_all_vms_once_and_only_with_another_site(tmp_pat
             assert census.call_count == 0
             report.overview(main.sites.pairings())
             assert census.call_count == 1
+
+
+async def test_a_repeated_discard_takes_no_copy_whose_id_begins_with_the_name(tmp_path, command):
+    async with sites(tmp_path) as ([main], [dr]):
+        payroll = await create(main, "payroll")
+        name = (await create(main, payroll.id[:6])).name
+        await command(main, f"protect payroll {name} --to dr --every 7d --now")
+        await command(main, f"unprotect {name} --from dr")
+        await shown(dr, "held", name=name, state="ended")
+        await command(dr, f"discard {name} --yes")
+        assert "holds no copy" in await command(dr, f"discard {name} --yes", 1)
+        await command(dr, f"discard {payroll.id[:7]} --yes")
