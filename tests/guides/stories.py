@@ -375,6 +375,9 @@ NOT_RUN: dict[str, dict[str, str]] = {
     },
     "shutdown.md": {"With a UPS": "the cluster is off by then"},
     "backups.md": {"Without NovaCron": "tests/orchestration/backups/test_creation.py runs it"},
+    "projects.md": {
+        "Whose backups they are": "needs a deleted project's backups; tests/api/projects/test_backup_owners.py has them"
+    },
     "monitoring.md": {"Receivers": "needs servers; tests/api/operations/test_alerts.py has them"},
     "san.md": {
         "": "needs an array; tests/integrations/opentofu/test_lvm_pool.py runs its commands"

@@ -12,6 +12,7 @@ import trio
 from novacron.api.component import FORWARDED_CALLS, TOKEN_CALLS
 from novacron.boot.report import BootReport
 from novacron.component import ComponentState, Criticality, HealthDepth, HealthState, NodeState
+from novacron.monitoring.alerts.trials import TRY_RECEIVER
 from novacron.node.composition import component_classes
 from novacron.orchestration import component, feature
 from novacron.orchestration.component import Orchestration
@@ -435,7 +436,11 @@ async def test_a_feature_is_healthy_only_once_it_has_loaded(root, only_on_first_
 async def test_every_peer_call_is_answered_at_ready(root, peer_handlers, only_on_first_use):
     declared = {method for one in FEATURES for method in one.peer_calls}
     async with running_node(root, SETTINGS) as node:
-        assert peer_handlers.keys() == declared | {*FORWARDED_CALLS, *TOKEN_CALLS}
+        assert peer_handlers.keys() == declared | {
+            *FORWARDED_CALLS,
+            *TOKEN_CALLS,
+            TRY_RECEIVER.method,
+        }
         assert peer_handlers.keys() <= RULES.keys()
         assert node["nodes"].loaded is None
         assert (await peer_handlers["vm.spec_version"]("peer", {}))["version"] > 1
