@@ -180,6 +180,7 @@ PLAIN_TEXTS = {
         "mac",
         "trunk",
         "traffic",
+        "closed_ports",
     ),
     *("image.import sha256", "image.upload sha256", "checksum", "file", "kind", "cursor"),
     *("backup.schedule.set at", "time_zone"),
