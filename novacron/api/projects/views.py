@@ -331,7 +331,7 @@ VIEWS: Final[Mapping[str, Callable[[Json, ProjectScope], Json] | None]] = {
     "vms": _vms,
     "vm_checks": _vm_checks,
     "former_names": _former_names,
-    "plan": without_other_projects,  # The planner has left out the VMs of other projects.
+    "plan": None,  # The planner leaves out the VMs of other projects.
     "task": _task,
     "tasks": _tasks,
     "events": _events,

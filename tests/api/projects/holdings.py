@@ -194,7 +194,7 @@ _LISTS = {
     f"/backup-targets/{TARGET}/backups": "backups",
     "/tokens": "tokens",
 }
-_CHANGING = {"last_used_at", "expires_at", "possible_loss_seconds", "nodes"}
+_CHANGING = {"promises", "last_used_at", "expires_at", "possible_loss_seconds", "nodes"}
 """Fields that change without a call."""
 
 

@@ -57,7 +57,7 @@ def routes_of(row: Row) -> list[Route]:
     is_stream = isinstance(row, StreamOperation)
     protocols += ["WebSocket"] * is_stream
     protocols += ["REST"] * (not is_stream or row.uploads or row.downloads)
-    home, other = "ab" if row.name.startswith("replica.") else "ba"
+    home, other = "ab" if row.name.removeprefix("plan.").startswith("replica.") else "ba"
     ways = [(home, "", True)]
     # Each node takes a second to build that document, which is the same on all.
     ways += [(other, "", False)] * (row.name != "interface.read")
