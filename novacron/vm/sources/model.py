@@ -129,7 +129,8 @@ class Guard(Record):
     """Whether the source refuses an ordinary start."""
     startup: Startup
     not_enforced: tuple[str, ...] = ()
-    """The ways in which the VM can still start, as sentences for the operator."""
+    """The ways in which the VM can still start, as sentences for the operator. Without a holder,
+    those that a guard would leave."""
     undo_by_hand: str = ""
     """How the source's operator lifts the guard without NovaCron."""
 

@@ -122,6 +122,8 @@ class Planner:
             with plan.noting():
                 await driver.probe(inspection.disks)
                 await self.read_firmware(driver, plan, inspection)
+                if not request.trial:
+                    plan.warnings += (await driver.read_guard(id)).not_enforced
         return plan
 
     async def read_firmware(self, driver: Driver, plan: Plan, inspection: Inspection) -> None:

@@ -203,7 +203,8 @@ class Waves:
             )
         outcome["id"] = vm.id
         outcome["state"] = "running" if self._power.state(vm.id).has_qemu else "stopped"
-        outcome["warnings"] += await self._read_guard(request.source, vm)
+        gaps = await self._read_guard(request.source, vm)
+        outcome["warnings"] += [gap for gap in gaps if gap not in outcome["warnings"]]
 
     def _earlier_take(self, vm_id: VmId) -> Task | None:
         for view in self._tasks.list():

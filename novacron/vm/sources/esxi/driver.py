@@ -243,12 +243,10 @@ class Esxi:
         vm, vmx = await self._vm(id, what)
         host = vim_cmd.fields(await self._run("vim-cmd hostsvc/hostsummary", what))
         gaps = ["Another VM that has the same disks can still start."]
-        if vm.holder and not vmx.holder:
-            gaps.append(
-                "The VM's controllers have no room for the guard, so it can still start."
-                if not vmx.guard_lines(vm.holder)
-                else "ESXi takes the guard only once the VM is off."
-            )
+        if not vmx.holder and not vmx.guard_lines(vm.holder):
+            gaps.append("The VM's controllers have no room for the guard, so it can still start.")
+        elif vm.holder and not vmx.holder:
+            gaps.append("ESXi takes the guard only once the VM is off.")
         if (vcenter := host.get("managementServerIp", "<unset>")) != "<unset>":
             gaps.append(
                 f"vCenter {printable(vcenter, 60)} manages this host. Its HA, DRS and scheduled "

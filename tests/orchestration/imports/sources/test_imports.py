@@ -200,6 +200,17 @@ async def test_the_guard_is_lifted_although_that_fails_and_the_node_restarts(
     assert (has_autostart(old, id), is_guarded(old, id)) == (False, False)
 
 
+async def test_what_the_guard_cannot_enforce_is_said_before_the_import(root, old, tmp_path):
+    id, _ = define(old, tmp_path, "shop")
+    gap = "Another definition with the same disks, here or on another host, can still start."
+    async with admin_at(root, old) as admin:
+        for trial in (False, True):
+            [planned] = (await admin("source.import.plan", vms=["shop"], trial=trial))["vms"]
+            assert (gap in planned["warnings"]) != trial
+        assert not is_guarded(old, id)
+        assert (await admin.imported("shop"))["warnings"].count(gap) == 1
+
+
 async def test_autostart_and_ha_that_are_still_on_are_reported(root, old, tmp_path, monkeypatch):
     read_guard = Libvirt.read_guard
 

@@ -11,7 +11,7 @@ from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.sources.connection import connect
 from novacron.vm.sources.errors import SourceError
-from novacron.vm.sources.esxi.files import Locator
+from novacron.vm.sources.esxi.files import Locator, Vmx
 from novacron.vm.sources.qemu_nbd import open_export
 from tests.vm.sources.contract import HOLDER, SHUTDOWN_SECONDS, DriverContract, small_disk
 from tests.vm.sources.exports import data_bytes, equals
@@ -83,10 +83,11 @@ async def test_a_guest_without_tools_is_blocked_only_while_it_runs(source, drive
     assert (await driver.inspect(id)).vm.blockers == ()
 
 
-async def test_the_guard_says_what_it_cannot_enforce(source, driver, disk):
+async def test_the_guard_says_what_it_cannot_enforce(source, driver, disk, monkeypatch):
     id = source.define("shop", [disk], running=True, autostart=True)
     source.path("/etc/stand-in/vcenter").write_text("192.0.2.5")
     before, startup = source.vmx_file(id).read_text(), (await driver.inspect(id)).vm.startup
+    foretold = (await driver.read_guard(id)).not_enforced
     guard = await driver.guard(id, HOLDER)
     assert (guard.holder, guard.prevents_start) == (HOLDER, False)
     assert "only once the VM is off" in " ".join(guard.not_enforced)
@@ -94,6 +95,11 @@ async def test_the_guard_says_what_it_cannot_enforce(source, driver, disk):
     guard = await driver.read_guard(id)
     assert guard.prevents_start
     assert "vCenter 192.0.2.5" in guard.not_enforced[-1]
+    assert guard.not_enforced == foretold
+    with monkeypatch.context() as patch:
+        patch.setattr(Vmx, "guard_lines", lambda vmx, holder: [])
+        other = source.define("full", [disk])
+        assert "no room for the guard" in " ".join((await driver.read_guard(other)).not_enforced)
     await driver.unguard(id, HOLDER)
     await driver.restore_startup(id, startup)
     assert (await driver.read_guard(id)).startup == startup
