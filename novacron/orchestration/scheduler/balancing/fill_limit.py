@@ -19,6 +19,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.scheduler.balancing.holds import Bonds
 from novacron.orchestration.scheduler.balancing.layout import LayoutReader
 from novacron.orchestration.scheduler.balancing.plans import (
     Plan,
@@ -46,6 +47,7 @@ class FillLimitPolicy:
         migration: MigrationSource,
         reader: LayoutReader,
     ) -> None:
+        self._host = host
         self._tasks = host.tasks
         self._nodes = nodes
         self._migration = migration
@@ -102,6 +104,8 @@ class FillLimitPolicy:
         layout = layout.holding(
             {vm.id: "is on another node" for vm in layout.vms if vm.node != own}
         )
+        bonds, vms = Bonds(self._host), self._host.inventory.vms
+        layout = layout.holding({id: bonds.why_bound(vm) for id, vm in vms.items()})
         plan = await Plan(layout, MANUAL, self._fill_to).open()
         dry_run = partial(dry_run_migration, self._nodes, self._migration, _PRINCIPAL)
         return await plan.next_migration(dry_run, {})

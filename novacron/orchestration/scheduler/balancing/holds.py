@@ -21,6 +21,25 @@ MAX_DOUBLINGS: Final = 5
 """The pause after a failed migration doubles with each further one, up to this many times."""
 
 
+class Bonds:
+    """What ties a VM to this node. No migration that nobody has ordered may end that."""
+
+    def __init__(self, host: Host) -> None:
+        related = host.inventory.related.values()
+        self._awaited = {name.lower() for vm in related for name in vm.after}
+
+    def why_bound(self, vm: Vm) -> str:
+        if vm.balancing == "exempt":
+            return EXEMPT
+        if vm.pci_devices:
+            return HAS_PCI
+        if vm.published_ports():
+            return "publishes a port on its host's address"
+        if vm.after or not self._awaited.isdisjoint((vm.name.lower(), vm.id)):
+            return "has a start order with another VM of its node"
+        return ""
+
+
 class Holds:
     """The reasons at one moment. All follow from stored records, so they outlast a restart."""
 
@@ -32,23 +51,11 @@ class Holds:
             if task["kind"] == Migrate.KIND and task["state"] != "done":
                 for id in host.tasks.holds(task["id"]):
                     self._failed_at[id].append(task["finished_at"] or task["created_at"])
-        related = host.inventory.related.values()
-        self._awaited = {name.lower() for vm in related for name in vm.after}
+        self._bonds = Bonds(host)
 
     def why_held(self, vm: Vm) -> str:
         """Return the reason, to follow the VM's name in a sentence, or an empty string."""
-        return self._why_bound(vm) or self._why_busy(vm) or self._why_pausing(vm)
-
-    def _why_bound(self, vm: Vm) -> str:
-        if vm.balancing == "exempt":
-            return EXEMPT
-        if vm.pci_devices:
-            return HAS_PCI
-        if vm.published_ports():
-            return "publishes a port on its host's address"
-        if vm.after or not self._awaited.isdisjoint((vm.name.lower(), vm.id)):
-            return "has a start order with another VM of its node"
-        return ""
+        return self._bonds.why_bound(vm) or self._why_busy(vm) or self._why_pausing(vm)
 
     def _why_busy(self, vm: Vm) -> str:
         power, tasks = self._host.power, self._host.tasks
