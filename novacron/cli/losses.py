@@ -65,6 +65,10 @@ class Losses:
         """A VM that the command builds in several steps has nothing to lose."""
         self._new_vms.add(vm_id)
 
+    def note_undone(self) -> None:
+        """Forget the changes so far, because a later step has taken them back."""
+        self._plans.clear()
+
     def note_printed(self, text: str) -> None:
         """Keep the output that follows a change, which may name its losses already."""
         if self._plans:

@@ -2,6 +2,8 @@
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
+from novacron.responses.plans import Planned
+
 Criterion = Literal["distance", "load", "lifetime", "fullness", "fetching", "order", "room"]
 
 
@@ -69,7 +71,7 @@ class PlannedLoad(TypedDict):
     unknown: Annotated[str, "Why its load is unknown; otherwise empty."]
 
 
-class RebalancePlan(TypedDict):
+class RebalancePlan(Planned):
     """The migrations of a rebalancing plan, in order."""
 
     moves: list[RebalanceMove]

@@ -539,7 +539,7 @@ class PlannedHandover(TypedDict):
     why: Annotated[str, "Why no node can, or why connections will end; otherwise empty."]
 
 
-class DrainPlan(TypedDict):
+class DrainPlan(Planned):
     """The migrations that draining a node would perform."""
 
     moves: list[PlannedMove]
@@ -569,7 +569,7 @@ class Commitment(TypedDict):
     cpus_limit: int
 
 
-class Capacity(Commitment):
+class Capacity(Planned, Commitment):
     """A host's capacity for VMs, and how much of it is committed."""
 
     qemu: Qemu

@@ -63,12 +63,15 @@ COMMANDS = {
     "site.discard": "site discard db",
     "replica.delete": "replica delete db",
     "node.remove": "node remove node-c",
+    "node.cordon": "node cordon | node cordon node-b",
 }
 OLDER_DRY_RUNS = {
     "vm.create": "vm create web --image debian",
     "vm.migrate": "vm migrate web --to node-b",
     "site.migrate": "vm migrate web --to dr/",
     "vm.import.cancel": "vm import web --cancel",
+    "node.drain": "node drain",
+    "cluster.rebalance": "rebalance",
     "pool.give_up": "pool give-up old",
     "site.protect": "site protect db --to dr",
     "site.unprotect": "site unprotect db --from dr",
@@ -115,6 +118,19 @@ def test_a_dry_run_asks_only_for_the_plan_of_its_operation(
     route = rf"{API}(/nodes/node-b)?/plans{without_names(path).replace('{}', '[^/]+')}(\?.*)?"
     assert sent(rest)
     assert [one for one in sent(rest) if one[0] != method or not re.fullmatch(route, one[1])] == []
+
+
+@pytest.mark.parametrize("line", ["node drain", "rebalance"])
+def test_a_dry_run_of_many_migrations_names_what_they_end(
+    command: Run, rest: Answers, line: str
+) -> None:
+    move = {"vm": "web", "node": "b", "why": "", "from_node": "a", "to_node": "b", "live": True}
+    move |= {"gain": 0.5, "before": [1, 0], "after": [0.5, 0.5], "bytes": 1}
+    plan = plan_of(effect("web", "ends", "start_order", "loses its start after db", "db"))
+    rest.otherwise = (200, {"moves": [move], "refused": [], "plan": plan})
+    status, out, _ = command(*line.split(), "--dry-run")
+    assert (status, out.splitlines()[-1]) == (0, "web loses its start after db")
+    assert [path.rpartition("/")[2] for _, path in sent(rest)] == ["plan"]
 
 
 def test_the_option_takes_no_abbreviation_from_another() -> None:

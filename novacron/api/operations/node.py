@@ -65,8 +65,15 @@ class Node(Group):
     @operation("node.drain.plan", "POST /node/drain/plan", action="node.drain", dry_run="always")
     @closed()
     async def plan_drain(self, caller: Caller, request: DrainNode) -> responses.DrainPlan:
-        """Show where each VM would migrate if this node were drained. Migrates nothing."""
-        return await (await self._use(Drains)).drainer.plan(request)
+        """Show where each VM would migrate if this node were drained, and in `plan` what that would
+        end. Migrates nothing."""
+        from novacron.api.operations.plans.maintenance import Changes
+        from novacron.api.operations.plans.planning import Planning
+
+        drain, destinations = await (await self._use(Drains)).drainer.plan(request)
+        describe = partial(Changes(self._services).of_drain, request, destinations)
+        drain["plan"] = await Planning(self._services).dry_run(describe, caller)
+        return drain
 
     @operation("node.undrain", "POST /node/undrain", action="node.drain")
     @closed()

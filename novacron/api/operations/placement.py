@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, closed, members, operation
@@ -50,8 +51,16 @@ class Placement(Group):
     )
     @closed()
     async def plan_rebalance(self, caller: Caller, request: Rebalance) -> responses.RebalancePlan:
-        """Show the migrations that a rebalance would perform, why, and each host's load."""
-        return await (await self._use(Drains)).rebalancer.plan(request, caller.principal)
+        """Show the migrations that a rebalance would perform, why, each host's load, and in `plan`
+        what they would end."""
+        from novacron.api.operations.plans.maintenance import Changes
+        from novacron.api.operations.plans.planning import Planning
+
+        rebalancer = (await self._use(Drains)).rebalancer
+        rebalance, destinations = await rebalancer.plan(request, caller.principal)
+        describe = partial(Changes(self._services).of_migrations, destinations)
+        rebalance["plan"] = await Planning(self._services).dry_run(describe, caller)
+        return rebalance
 
     @operation("cluster.balancing.read", "GET /cluster/balancing", action="peers.read")
     @closed()

@@ -100,6 +100,8 @@ class Change(Record):
     removed_pools: Collection[str] = ()
     removed_nodes: Collection[str] = ()
     """By id."""
+    cordoned_nodes: Collection[str] = ()
+    """By id."""
     concerns: Collection[VmId] = ()
     """The VMs that rely on those records, pools and nodes. Those that name *vms* are found."""
     removal: Removal = "destroys"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
@@ -31,7 +31,7 @@ class HostCapacity:
                 "accelerator": facts.accelerator.name,
                 "why": "; ".join(filter(None, (facts.accelerator.why, hypervisor.cpu.problem))),
             }
-        return {**committed, "qemu": qemu}
+        return cast("responses.Capacity", {**committed, "qemu": qemu})
 
     async def cordon(self, reason: str, until: float | None = None) -> responses.Capacity:
         """Stop accepting new VMs, optionally *until* a time in seconds since the epoch."""

@@ -18,22 +18,25 @@ from tests.api.vm_layer import Vm, done
 WITHOUT_A_PLAN = {
     "changes no VM, nor anything that one relies on": """
         account. alert. certificate. cluster.backup cluster.scrub cluster.test cluster.upload_backup
-        environment. grant. group. join_token. login. ml. node.doctor provider. source. token.
-        transfer. user. backup.verify backup.target.unlock backup.target.prune pool.check site.test
-        vm.name.release""",
+        environment. grant. group. join_token. login. ml. node.doctor provider. source.add
+        source.edit source.scan token. transfer. user. backup.verify backup.target.unlock
+        site.test vm.name.release""",
+    "removes only data that no VM and no backup uses": "backup.target.prune pool.check",
+    "is refused while a VM reads from the source": "source.remove",
+    "takes back only what its task has done so far": "task.cancel",
     "only adds": """
         backup.create backup.target.add image.import network.create node.join pool.add pool.grow
         pool.adopt pool.accept project.create replica.clone site.add site.join vm.clone""",
     "is refused while a VM uses the image": "image.delete cluster.image.delete",
     "changes only the guest, or the pace of work": """
-        vm.exec vm.import.limit backup.attach backup.detach task.cancel""",
+        vm.exec vm.import.limit backup.attach backup.detach""",
     "has a dry run of its own": """
-        backup.restore_all cluster.rebalance cluster.restore cluster.shutdown node.drain
-        site.promote""",
+        backup.restore_all cluster.restore cluster.shutdown site.promote source.import""",
     "is about hosts and their links, and ends no promise": """
-        cluster.balancing. cluster.data_network. node.address. node.cordon node.uncordon
-        node.undrain""",
-    "repairs what has failed": "cluster.recover pool.unlock pool.restore",
+        cluster.balancing. cluster.data_network. node.address. node.uncordon""",
+    "takes back a drain": "node.undrain",
+    "repairs what has failed": "cluster.recover pool.unlock",
+    "is refused without `force`, with the danger, if it may lose data": "pool.restore",
 }
 """How the names of the operations begin, by the reason."""
 

@@ -12,9 +12,11 @@ from novacron.cli.cluster.maintain import checks, host_command, host_watch, roll
 from novacron.cli.cluster.maintain import run as run_module
 from novacron.cli.cluster.maintain.errors import HostNameError
 from novacron.cli.cluster.maintain.progress import ProgressFile
+from novacron.cli.losses import losses_of
 from novacron.orchestration.nodes import condition
 from novacron.system import rights
 from tests.cli.cluster.simulated_cluster import ROUND_SECONDS, Node, SimulatedCluster, Vm
+from tests.cli.test_losses import effect, plan_of
 
 PLACES = {"db": "a", "web": "b", "app": "c"}
 OTHER_CLAIM = {"reason": "cluster maintain 1234 by ann@desk", "until": None}
@@ -90,6 +92,29 @@ def test_a_dry_run_changes_nothing_and_fails_on_an_obstacle(cluster, maintain, t
     assert [plan["node"] for plan in plans if plan["obstacles"]] == ["c"]
     assert cluster.changes == cluster.commands == []
     assert not (tmp_path / "state").exists()
+
+
+def test_what_a_drain_ends_is_foretold_but_not_reported_after_its_undrain(
+    cluster, maintain, monkeypatch
+):
+    plan, post = plan_of(effect("web", "ends", "failover", "loses fail-over")), cluster.post
+
+    def connect(args):
+        def post_with_plan(path, body):
+            if path.endswith("node/drain"):
+                losses_of(args).add("POST", path, plan, None)
+            return post(path, body) | {"plan": plan}
+
+        cluster.post = post_with_plan
+        return cluster
+
+    for module in (rollout, run_module):
+        monkeypatch.setattr(module, "client_for", connect)
+    assert maintain("--dry-run") == 0
+    assert "b: meanwhile: web loses fail-over" in maintain.out
+    assert (maintain(), "loses" in maintain.err) == (0, False)
+    cluster.after_change = lambda change: setattr(cluster.nodes["c"], "is_off", change == "drain b")
+    assert (maintain(), "web loses fail-over" in maintain.err) == (BLOCKED, True)
 
 
 @pytest.mark.parametrize(

@@ -95,7 +95,7 @@ class Uses:
     async def is_planned(self, use):
         """Return whether the dry run of a drain or a migration says that the VM would leave."""
         if use == "drain":
-            [planned] = (await self.here.drains.plan(DrainNode()))["moves"]
+            [planned] = (await self.here.drains.plan(DrainNode()))[0]["moves"]
             return planned["node"] is not None
         request = MigrateVm(vm="db", to=self.there.context.own.name)
         try:

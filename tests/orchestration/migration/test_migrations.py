@@ -331,7 +331,7 @@ async def test_a_drained_node_gets_its_machines_back(hosts):
         await create(a, "web")
         await create(a, "db", start=False)
         await create(b, "own")
-        plan = await a.drains.plan(DrainNode())
+        plan, _ = await a.drains.plan(DrainNode())
         assert [(one["vm"], one["node"]) for one in plan["moves"]] == [("web", "b"), ("db", "b")]
         result = await ended(a, await a.drains.drain(DrainNode(reason="new disks"), "test"))
         assert result == {"moved": ["web", "db"]}

@@ -71,6 +71,7 @@ async def test_fail_over_needs_shared_files_and_a_host_that_fits(cluster, monkey
                 (changed(db, pci_devices=("gpu",)), "b: the node has no PCI device named gpu"),
                 (changed(db, where={"rack": "2"}), "b: label rack is not set"),
                 (Change(removed_pools=["team"], concerns=[db.id]), "pool team is removed"),
+                (Change(cordoned_nodes=["b"], concerns=[db.id]), "b: node is cordoned"),
                 (Change(removed_nodes=["b"], concerns=[db.id]), "c: the node lacks pool team"),
             ):
                 assert why in (await checked(member, db, change))["failover"].why

@@ -144,7 +144,7 @@ async def test_a_host_can_be_emptied_although_machines_are_to_be_apart(pair):
     a, b = pair
     await create(a, "web", start=False)
     await create(b, "db", start=False, away_from=("web",))
-    [move] = (await a.drains.plan(DrainNode()))["moves"]
+    [move] = (await a.drains.plan(DrainNode()))[0]["moves"]
     assert (move["vm"], move["node"]) == ("web", "b")
     assert "violates an anti-affinity rule" in move["why"]
 
@@ -187,7 +187,7 @@ async def test_machines_go_where_others_are_expected_to_stay(pair, tmp_path):
     a.predictor.ml.available = True
     plan = await a.vm_creation.placement(wanted)
     assert (plan["node"], plan["decided_by"]) == ("b", "lifetime")
-    assert (await a.drains.plan(DrainNode()))["moves"][0]["node"] == "b"
+    assert (await a.drains.plan(DrainNode()))[0]["moves"][0]["node"] == "b"
 
     await ended(b, await b.vms.delete(DeleteVm(vm="db", force=True), "ann"))
     [(_, seconds, deleted)] = await b.predictor.lifetimes()
@@ -219,8 +219,10 @@ async def test_machines_are_spread_and_each_move_has_its_cost_and_gain(pair, mon
     a, b = pair
     for name in ("one", "two"):
         await create(b, name)
-    plan = await a.rebalancer.plan(Rebalance(even=True), ANN)
+    plan, destinations = await a.rebalancer.plan(Rebalance(even=True), ANN)
     [move] = plan["moves"]
+    assert destinations == {vm_named(b.inventory, move["vm"]).id: a.neighbours.own}
+    assert await a.rebalancer.unchecked_destinations(Rebalance(even=True)) == destinations
     assert (move["from_node"], move["to_node"], move["live"]) == ("b", "a", True)
     assert move["gain"] == pytest.approx(1 / b.admission.capacity.cpus, abs=0.01)
     assert move["bytes"] > 0
@@ -245,7 +247,7 @@ async def test_machines_are_spread_and_each_move_has_its_cost_and_gain(pair, mon
     assert (asked.count("vm.migrate"), result["failed"]) == (2, [])
     assert [one["vm"] for one in result["moves"]] == [move["vm"]]
     assert len(names(a)) == len(names(b)) == 1
-    plan = await a.rebalancer.plan(Rebalance(), ANN)
+    plan, _ = await a.rebalancer.plan(Rebalance(), ANN)
     assert (plan["moves"], plan["refused"], plan["overloaded"]) == ([], [], [])
 
 
@@ -272,6 +274,18 @@ async def test_a_host_that_stays_too_full_parts_with_a_machine(pair, monkeypatch
     await trio.sleep(0.8)
     assert len(names(a)) == 1
     assert [task["caller"] for task in a.tasks.list() if task["kind"] == "vm.migrate"] == ["node"]
+
+
+@pytest.mark.slow
+async def test_a_host_that_is_too_full_does_not_part_a_start_order(pair, monkeypatch):
+    a, _ = pair
+    await create(a, "db")
+    web = await create(a, "web")
+    policy = a.balancer._fill_limit
+    monkeypatch.setattr(policy, "_fill_to", 0.0)
+    assert await policy._plan() is not None
+    await a.inventory.update(web.id, after=("db",))
+    assert await policy._plan() is None
 
 
 @pytest.mark.slow

@@ -27,6 +27,7 @@ _BY_MODULE: Final = {
         backup.schedule.set backup.schedule.pause backup.schedule.resume backup.schedule.delete
         backup.target.remove backup.delete backup.give""",
     "hosts": "pool.remove pool.give_up replica.delete node.remove",
+    "maintenance": "node.cordon node.drain cluster.rebalance",
     "networks": "network.edit network.delete",
     "projects": "project.edit project.rename project.delete",
     "sites": """

@@ -35,6 +35,7 @@ from novacron.cli.cluster.maintain.errors import (
 from novacron.cli.cluster.maintain.host_watch import HostWatch
 from novacron.cli.cluster.maintain.progress import HostProgress, Progress, ProgressFile
 from novacron.cli.cluster.maintain.waiting import Check, obstacle_of, say, wait_for
+from novacron.cli.losses import losses_of
 from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.result import prints_json
 from novacron.cli.task_progress import task_error
@@ -88,6 +89,7 @@ class HostMaintenance:
             if state.step == "wait":
                 self._wait_until_back()
             self._undrain()
+            losses_of(self._args).note_undone()
             self._wait_until_protected()
         self._progress.done.append(self._host.id)
         self._progress.host = None

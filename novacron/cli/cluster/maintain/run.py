@@ -21,6 +21,7 @@ from novacron.cli.cluster.maintain.rollout import CHECK_SECONDS, HostMaintenance
 from novacron.cli.cluster.maintain.waiting import say, wait_for
 from novacron.cli.cluster_wide import warn
 from novacron.cli.context_file import LOCAL
+from novacron.cli.output.plans import plan_lines
 from novacron.cli.output.result import print_result, prints_json
 from novacron.cli.output.tables import cell
 from novacron.cli.task_progress import EXIT_FAILED
@@ -106,11 +107,12 @@ class ClusterMaintenance:
             self._voters.why_critical(host),
             replicas_behind,
         ]
-        moves = []
+        moves, losses = [], None
         try:
             drain: responses.DrainPlan = self._cluster.post(host.path("node/drain/plan"), {})
             moves = [{"vm": one["vm"], "node": one["node"]} for one in drain["moves"]]
             obstacles.append(why_plan_fails(drain))
+            losses = drain.get("plan")
         except NodeDeniedError:
             raise
         except ApiError as error:
@@ -120,12 +122,14 @@ class ClusterMaintenance:
             "command": command_for(self._args.host_command, host.name),
             "moves": moves,
             "obstacles": list(filter(None, obstacles)),
-        }
+        } | ({"plan": losses} if losses else {})
 
     def _print_plan(self, plan: JsonObject) -> None:
         name = plan["node"]
         if moves := [f"{one['vm']} to {one['node']}" for one in plan["moves"] if one["node"]]:
             say(self._args, f"{name}: would migrate {', '.join(moves)}")
+        for line in plan_lines(plan.get("plan")):
+            say(self._args, f"{name}: meanwhile: {line}")
         say(self._args, f"{name}: would run {plan['command']}")
         for why in plan["obstacles"]:
             warn(f"{name}: cannot go down: {why}")

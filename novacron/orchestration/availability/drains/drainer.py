@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -12,7 +12,7 @@ import trio
 
 from novacron.cluster.maintenance import why_stop_costs_quorum
 from novacron.errors import NovaCronError
-from novacron.orchestration.availability.drains.destinations import DrainDestinations
+from novacron.orchestration.availability.drains.destinations import DrainDestinations, Placement
 from novacron.orchestration.availability.drains.evacuation import DrainPass, Evacuation
 from novacron.orchestration.availability.drains.records import Drain, DrainOrUndrain, Undrain
 from novacron.orchestration.availability.drains.requests import DrainNode
@@ -30,6 +30,7 @@ from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.vms.lifetimes import LifetimePredictor
 from novacron.pacing.retry import backoff_delays
 from novacron.tasks.queue import Task, TaskContext
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
 
@@ -107,19 +108,24 @@ class NodeDrainer:
                 # A host that shuts down cannot be asked to try again later.
                 with contextlib.suppress(VmConflictError):
                     await self._tasks.cancel(task["id"])
-            elif task["kind"] in DrainOrUndrain.kinds():
-                raise VmConflictError(
-                    "this node is already being drained or undrained",
-                    why=f"task {task['id'][:8]} is running",
-                    remedy=f"wait for the task, or cancel it: novacron task cancel {task['id'][:8]}",
-                )
         if not request.for_shutdown:
+            await self.check_idle()
             await self._admission.cordon.set(request.reason or "drained")
         elif self._vms_to_drain(for_shutdown=True) and not self._admission.view([])["cordoned"]:
             await self._admission.cordon.set(SHUTDOWN_REASON)
         return await self._tasks.enqueue(
             Drain(**request.model_dump()), "", caller=caller, resumes=not request.for_shutdown
         )
+
+    async def check_idle(self) -> None:
+        """Raises VmConflictError during a drain or an undrain."""
+        for task in self._tasks.list("active"):
+            if task["kind"] in DrainOrUndrain.kinds():
+                raise VmConflictError(
+                    "this node is already being drained or undrained",
+                    why=f"task {task['id'][:8]} is running",
+                    remedy=f"wait for the task, or cancel it: novacron task cancel {task['id'][:8]}",
+                )
 
     async def after_start(self) -> None:
         """Undo a drain for a shutdown. An operator's cordon stays."""
@@ -163,13 +169,24 @@ class NodeDrainer:
             await self._departures.announce(shuts_down=False)
         return await self._tasks.enqueue(Undrain(), "", caller=caller)
 
-    async def plan(self, request: DrainNode) -> responses.DrainPlan:
-        """Return where a drain would migrate each VM and hand each gateway, changing nothing."""
+    async def destinations(self, request: DrainNode) -> dict[VmId, Node]:
+        """Return the node to which a drain would migrate each VM that can leave."""
+        return _destinations_of(await self._place_vms(request))
+
+    async def _place_vms(self, request: DrainNode) -> list[tuple[Vm, Placement]]:
+        others = await self._destinations.build_fleet(request.to)
+        vms = self._vms_to_drain(for_shutdown=request.for_shutdown)
+        return [(vm, await self._destinations.choose(vm, others)) for vm in vms]
+
+    async def plan(self, request: DrainNode) -> tuple[responses.DrainPlan, dict[VmId, Node]]:
+        """Return where a drain would migrate each VM and hand each gateway, changing nothing.
+
+        The second item is what :meth:`destinations` returns.
+        """
         moves: list[responses.PlannedMove] = []
         times = DrainTimeEstimator(self._peers, self._migration)
-        others = await self._destinations.build_fleet(request.to)
-        for vm in self._vms_to_drain(for_shutdown=request.for_shutdown):
-            placement = await self._destinations.choose(vm, others)
+        placements = await self._place_vms(request)
+        for vm, placement in placements:
             node, why = placement.node, placement.why
             low, high = await times.estimate_vm_migration(vm.id, node)
             moves.append({"vm": vm.name, "node": node.name if node else None, "why": why})
@@ -179,7 +196,7 @@ class NodeDrainer:
             plan["gateways"] = gateways
         if warning := await self._warn_of_stop(for_shutdown=request.for_shutdown):
             plan["warning"] = warning
-        return plan
+        return plan, _destinations_of(placements)
 
     async def _warn_of_stop(self, *, for_shutdown: bool) -> str:
         """Return what stopping this node costs, even without its VMs."""
@@ -361,6 +378,10 @@ class NodeDrainer:
             else:
                 stayed.append(f"{vm.name}: run `novacron task list` on its current node")
         return ReturnResponse(left=tuple(left), stayed=tuple(stayed))
+
+
+def _destinations_of(placements: Iterable[tuple[Vm, Placement]]) -> dict[VmId, Node]:
+    return {vm.id: placement.node for vm, placement in placements if placement.node}
 
 
 def _format_why_vms_stayed(stayed: Mapping[str, str]) -> str:

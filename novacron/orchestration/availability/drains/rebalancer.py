@@ -33,6 +33,7 @@ from novacron.security import Principal, Role
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import ENDED, TaskArguments
 from novacron.tasks.traits import Traits
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 
 if TYPE_CHECKING:
@@ -76,24 +77,31 @@ class Rebalancer:
         self._fill_to = context.settings.fill_to
         host.tasks.register(RebalanceCluster, self._run)
 
-    async def plan(self, request: Rebalance, principal: Principal) -> responses.RebalancePlan:
-        """Return the migrations that a rebalance would perform, with their costs and gains."""
+    async def plan(
+        self, request: Rebalance, principal: Principal
+    ) -> tuple[responses.RebalancePlan, dict[VmId, Node]]:
+        """Return a rebalance's migrations with their costs and gains, and each VM's destination."""
         plan = await self._open_plan(await self._reader.read(), request)
         refused: Refusals = {}
         moves = []
         while (move := await plan.next_migration(self._dry_run_as(principal), refused)) is not None:
-            moves.append(move.to_json())
+            moves.append(move)
             plan.apply(move)
-        return {
-            "moves": moves,
+        described: responses.RebalancePlan = {
+            "moves": [move.to_json() for move in moves],
             "refused": list(refused.values()),
             "hosts": plan.hosts_to_json(),
             "overloaded": list(plan.overloads(refused).values()),
         }
+        return described, {VmId(move.vm): move.target for move in moves}
 
-    async def enqueue_rebalance(
-        self, request: Rebalance, caller: str, principal: Principal
-    ) -> Task:
+    async def unchecked_destinations(self, request: Rebalance) -> dict[VmId, Node]:
+        """Return where a rebalance would migrate VMs if no node refuses one."""
+        plan = await self._open_plan(await self._reader.read(), request)
+        return await plan.take_all_steps()
+
+    async def check_idle(self) -> None:
+        """Raises VmConflictError during a rebalance."""
         for task in self._tasks.list("active"):
             if task["kind"] == RebalanceCluster.KIND:
                 raise VmConflictError(
@@ -101,6 +109,11 @@ class Rebalancer:
                     why=f"task {task['id'][:8]} is running",
                     remedy=f"wait for the task, or cancel it: novacron task cancel {task['id'][:8]}",
                 )
+
+    async def enqueue_rebalance(
+        self, request: Rebalance, caller: str, principal: Principal
+    ) -> Task:
+        await self.check_idle()
         who = (principal.kind, principal.name, principal.role, tuple(principal.resources))
         return await self._tasks.enqueue(
             RebalanceCluster(wanted=request, principal=who), "", caller=caller

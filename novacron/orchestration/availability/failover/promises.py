@@ -153,7 +153,7 @@ class FailoverPromises:
             if id == vm.node or id in scene.change.removed_nodes or holder not in (None, name):
                 continue
             why = f"it has {shunned[id]}, which the VM must be away from" if id in shunned else ""
-            if why := why or self._why_unfit(one, spec):
+            if why := why or self._why_unfit(scene, one, spec):
                 reasons.append(f"{name}: {why}")
             else:
                 able.append(name)
@@ -184,17 +184,16 @@ class FailoverPromises:
         yield Neighbour(self._neighbours.own, "answers", host=status)
         yield from self._neighbours.cached()
 
-    def _why_unfit(self, node: Neighbour, spec: Vm) -> str:
+    def _why_unfit(self, scene: Scene, node: Neighbour, spec: Vm) -> str:
         if self._neighbours.why_down(node.node.id):
             return "node is unreachable"
         if node.state == "older":
             return "the node's release has no fail-over"
+        # Only the replica's node can run a replicated VM, and does so even if it is cordoned.
+        if _is_cordoned(scene, node) and not spec.replicate_seconds:
+            return "node is cordoned"
         if (status := node.host) is None:
             return ""  # It has not reported yet, so nothing is known to stand in the way.
-        # Only the replica's node can run a replicated VM, and does so even if it is cordoned.
-        is_cordoned = status.cordoned and (status.until is None or status.until > clock.wall())
-        if is_cordoned and not spec.replicate_seconds:
-            return "node is cordoned"
         others = node.vms.relevant_to((), ()) if spec.network_bps else ()
         host = host_of(status._replace(cordoned=False, images=()), others)
         need = need_to_recover(spec, status, runs=spec.wanted == "running")
@@ -228,6 +227,13 @@ class FailoverPromises:
             ):
                 found = found or f"the node lacks {thing}"
         return found
+
+
+def _is_cordoned(scene: Scene, node: Neighbour) -> bool:
+    if node.node.id in scene.change.cordoned_nodes:
+        return True
+    status = node.host
+    return bool(status and status.cordoned and (not status.until or status.until > clock.wall()))
 
 
 def _storage_of(spec: Vm) -> object:

@@ -20,6 +20,7 @@ from novacron.placement.load import Load, assumed_load
 from novacron.placement.moves import HostLoad, Policy, Step
 from novacron.record import Record
 from novacron.security import Principal
+from novacron.units import VmId
 from novacron.vm.errors import VmConflictError
 
 if TYPE_CHECKING:
@@ -131,6 +132,16 @@ class Plan:
         self._vms[move.name, move.target.id] = self._vms.pop((move.name, move.source.id))._replace(
             node=move.target.id, hold="migrates there"
         )
+
+    async def take_all_steps(self) -> dict[VmId, Node]:
+        """Return the destination of each VM, without a check by its nodes. That uses the plan up."""
+        destinations = {}
+        while step := await trio.to_thread.run_sync(lambda: self._planner.next_step(without={})):
+            source, target = (self._hosts[index] for index in (step.placed.host, step.to))
+            id = self._vms[step.placed.need.name, source.id].id
+            destinations[VmId(id)] = Node(target.id, target.name)
+            self._planner.apply(step)
+        return destinations
 
     def hosts_to_json(self) -> list[responses.PlannedLoad]:
         """Return each host's load as it was measured, and after the migrations applied so far."""

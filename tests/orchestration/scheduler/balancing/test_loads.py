@@ -105,7 +105,7 @@ async def test_new_vms_and_drains_avoid_a_busy_host(cluster):
         placement = await c.vm_creation.placement(request)
         assert (placement["node"], placement["decided_by"]) == ("b", "load")
         assert [one["cpu_load"] for one in placement["candidates"]] == pytest.approx([0.6, 1.3])
-        assert [move["node"] for move in (await c.drains.plan(DrainNode()))["moves"]] == ["b"]
+        assert [move["node"] for move in (await c.drains.plan(DrainNode()))[0]["moves"]] == ["b"]
 
 
 @pytest.mark.slow
@@ -114,14 +114,14 @@ async def test_a_rebalance_says_why_shows_the_loads_and_spares_exempt_vms(cluste
         for name in ("db", "web"):
             await create(a, name, balancing="exempt")
         await measure(a, db=0.6, web=0.5)
-        plan = await b.rebalancer.plan(Rebalance(), ANN)
+        plan, _ = await b.rebalancer.plan(Rebalance(), ANN)
         assert plan["moves"] == []
         assert plan["overloaded"][0].endswith("db is exempt; web is exempt")
         assert plan["hosts"][1]["unknown"] == "the node has no recent measurement"
 
         await measure(b, pressure=None)
         await a.vms.edit(EditVm(vm="web", balancing="allow"))
-        plan = await b.rebalancer.plan(Rebalance(), ANN)
+        plan, _ = await b.rebalancer.plan(Rebalance(), ANN)
         [move] = plan["moves"]
         assert (move["vm"], move["cause"], plan["overloaded"]) == ("web", "load", [])
         assert "load of a is 110%" in move["reason"]
