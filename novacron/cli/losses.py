@@ -23,7 +23,7 @@ _GRAVE: Final = ("destroys", "trashes", "ends", "stops", "restarts")
 LOSSES: Final = (*_GRAVE, "changes")
 """With other terms a promise may be worth less, as a port that opens to more peers."""
 _ASKED_FOR: Final = {
-    r"DELETE vms/[^/]+": "vm disk snapshot nic",
+    r"DELETE vms/[^/]+(/import)?": "vm disk snapshot nic",
     r"POST vms/[^/]+/(stop|restart|migrate)": "vm",
     r"DELETE vms/[^/]+/disks/[^/]+": "disk",
     r"DELETE vms/[^/]+/nics/[^/]+": "nic",
