@@ -147,7 +147,7 @@ class ApiGate:
         if call.method == "GET" and path == SESSION_PATH:
             await self._authenticator.browser_sessions.send_status(call.scope, call.send)
         elif call.method == "GET" and (path == "/" or path.startswith("/web/")):
-            await serve_file(call.scope, call.send)
+            await serve_file(call.scope, call.send, self.router.operations)
         elif call.method == "GET" and (path == "/manual" or path.startswith("/manual/")):
             from novacron.api.web.manual_pages import serve_manual
 

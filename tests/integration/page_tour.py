@@ -13,7 +13,7 @@ _WATCH_REQUESTS = """{
     window.realFetch = fetch;
     window.openRequests = 0;
     window.fetch = (url, options) => {
-        if (options.method !== 'GET' && !url.endsWith('/plan') && !url.endsWith('/doctor')) {
+        if (options.method !== 'GET' && !url.includes('/plans/') && !url.endsWith('/plan') && !url.endsWith('/doctor')) {
             return Promise.resolve(new Response('{"detail": "not sent"}', {status: 409}));
         }
         openRequests++;

@@ -28,6 +28,7 @@ def test_a_member_schedules_deletes_and_restores_backups(hosts, browser, tmp_pat
     denied = node.ask("audit?outcome=denied&search=backup")["records"]
     # The administrator's page may have had a request on its way when it logged out.
     assert not [one for one in denied if one["actor"] != "anonymous"]
+    give_away_the_backups_of_a_deleted_project(browser, node)
 
 
 def prepare(hosts, tmp_path):
@@ -117,7 +118,9 @@ def back_up_and_delete(browser, node):
     node.run("project", "edit", "shop", "--allow", "delete-backups")
     visit_backups(browser)
     browser.click("Edit")
-    confirm(browser, "Save", {"Keep last": "3"})
+    submit(browser, "Save", {"Keep last": "3"})
+    browser.wait_for_text("db keeps its backups by schedule", "dialog")
+    confirm(browser, "Save anyway")
     browser.wait_for_text("3 last", "#backup-schedules")
     browser.click("vault", "#backup-targets")
     browser.evaluate(RELOAD_ACCESS)
@@ -145,3 +148,24 @@ def restore_a_deleted_vm(browser, node):
     browser.wait_for_text("Unmount the disk in the guest first", "dialog")
     look(browser, "dialog-detach-backup")
     node.run("vm", "stop", backup["vm"], "--force")
+
+
+def give_away_the_backups_of_a_deleted_project(browser, node):
+    node.run("project", "create", "lab")
+    node.run("vm", "create", "lab_pay", *SMALL, "--node", "node-a")
+    node.run("backup", "create", "lab_pay")
+    node.run("vm", "delete", "lab_pay")
+    node.run("project", "delete", "lab")
+    browser.click("Cancel")
+    browser.click("Log out")
+    browser.wait_for_text("Token")
+    log_in(browser, node)
+    visit_backups(browser)
+    browser.click("vault", "#backup-targets")
+    browser.wait_for_text("In no project", "tbody")
+    browser.click("Give to a project")
+    browser.wait_for_text("Of VM lab_pay (1 backup)", "dialog")
+    look(browser, "dialog-give-backups")
+    confirm(browser, "Give", {"Backups": "All made in project lab", "To project": "shop"})
+    browser.wait_for_text("Project shop now has 1 backup of shop_pay", "#notices")
+    browser.wait("!document.querySelector('tbody').innerText.includes('In no project')")

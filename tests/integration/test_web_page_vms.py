@@ -247,6 +247,7 @@ def delete_and_restore(browser: Browser, node: LocalNode) -> None:
     visit(browser, "Trash")
     browser.wait_for_text("box Disk root Deleted VM", "tbody")
     browser.click("Restore")
+    browser.wait_for_text("box gets autostart", DIALOG)
     look(browser, "dialog-restore-vm")
     browser.press("Enter")
     done(browser, "Restore box")
@@ -301,6 +302,8 @@ def change_policies_and_clone(browser: Browser, node: LocalNode) -> None:
     look(browser, "dialog-placement")
     choose(browser, {"Required node": " ", "Wait for VMs": " ", "Keep away": "box,"})
     browser.click("Save")
+    browser.wait_for_text("web loses its start after", DIALOG)
+    browser.click("Save anyway")
     browser.wait_for_text("Away from box")
     act(browser, "Devices", "Save", {"CPU model": "qemu64 , +pcid"})
     browser.wait_for_text("CPU model qemu64,+pcid")
@@ -451,6 +454,8 @@ def test_actions_on_many_vms_name_each_one_that_failed(
 
     one.run("vm", "snapshot", "b", "nightly")
     act(browser, "Snapshot", "Take snapshot", {"Name": "nightly"})
+    browser.wait_for_text("b already has a snapshot named nightly", ALERT)
+    browser.click("Take snapshot")
     browser.wait_for_text("1 of 3 VMs failed: b: ", "#notices")
     look(browser, "bulk-failure")
     browser.click("Close", "#notices")
@@ -502,10 +507,12 @@ def test_actions_on_many_vms_name_each_one_that_failed(
 def check_that_few_run_at_once(browser: Browser) -> None:
     browser.evaluate("""import('/web/parts/bulk.js').then(({runOnEach}) => {
         window.begun = [];
+        const real = fetch, held = () => new Promise((end) => begun.push(() => end(new Response('{}'))));
+        fetch = (url, more) => url.endsWith('/trial') ? held() : real(url, more);
         const vms = Array.from({length: 100}, (_, n) => ({name: `vm-${n}`}));
-        runOnEach('Trial', vms, () => new Promise((end) => begun.push(end)), {atOnce: 3});
+        return runOnEach('Trial', vms, () => ({method: 'POST', route: '/trial'}), {atOnce: 3});
     })""")
-    assert browser.evaluate("begun.length") == 3
+    browser.wait("begun.length === 3")
     browser.evaluate("begun[1]()")
     browser.wait_for_text("1 of 100 VMs done", "#notices")
     browser.click("Skip the rest", "#notices")

@@ -4,16 +4,25 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import json
+from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
 from novacron.api.errors import RouteNotFoundError
+from novacron.api.operations.plans import PLANNED
 from novacron.http.asgi import Scope, Send, find_header
 from novacron.record import Record
 
+if TYPE_CHECKING:
+    from novacron.api.operations.operation import Operation
+
 PAGE = Path(__file__).with_name("page")
+PLANNED_ROUTES_PATH = "/web/planned.json"
+"""Tells the page which changes have a dry run, so that it keeps no list of its own."""
 
 POLICY = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
@@ -27,6 +36,7 @@ _TYPES = {
     ".html": b"text/html",
     ".css": b"text/css",
     ".js": b"text/javascript",
+    ".json": b"application/json",
     ".mjs": b"text/javascript",
     ".png": b"image/png",
     ".svg": b"image/svg+xml",
@@ -40,9 +50,13 @@ class StaticFile(Record):
     type: bytes
 
 
-async def serve_file(scope: Scope, send: Send) -> None:
+async def serve_file(scope: Scope, send: Send, operations: Iterable[Operation]) -> None:
     """Serve a GET of ``/`` or ``/web/…``, or raise RouteNotFoundError for an unknown file."""
-    file = await trio.to_thread.run_sync(_load_static_web_file, scope["path"])
+    if scope["path"] == PLANNED_ROUTES_PATH:
+        routes = [f"{one.method} {one.path}" for one in operations if one.name in PLANNED]
+        file = _static_file(json.dumps(routes).encode(), ".json")
+    else:
+        file = await trio.to_thread.run_sync(_load_static_web_file, scope["path"])
     await send_file(scope, send, file, POLICY)
 
 
@@ -84,9 +98,12 @@ def _load_static_web_file(name: str) -> StaticFile:
 
 
 def read_file(path: Path) -> StaticFile:
-    plain = path.read_bytes()
+    return _static_file(path.read_bytes(), path.suffix)
+
+
+def _static_file(plain: bytes, suffix: str) -> StaticFile:
     tag = f'W/"{hashlib.sha256(plain).hexdigest()[:24]}"'.encode()
-    type = _TYPES.get(path.suffix, b"text/plain")
-    if path.suffix != ".png":
+    type = _TYPES.get(suffix, b"text/plain")
+    if suffix != ".png":
         type += b"; charset=utf-8"
     return StaticFile(plain, gzip.compress(plain, 6), tag, type)

@@ -9,6 +9,7 @@ import subprocess
 
 import pytest
 
+from novacron.api.operations.plans import NAME_PREFIX, PLANNED
 from novacron.api.web.files import PAGE
 from tests.architecture.tree import ROOT
 from tests.integration import page_tools
@@ -49,8 +50,29 @@ def test_every_request_of_the_page_is_an_operation(requests):
 
 def test_every_operation_is_on_the_page_or_an_exception(requests):
     on_page = {name for _, *request in requests for name in operations_of(*request)}
-    assert sorted(OPERATIONS.keys() - on_page) == sorted(EXCEPTIONS)
+    # The page's client asks for the dry run of whatever it sends.
+    dry_runs = {NAME_PREFIX + name for name in PLANNED}
+    assert sorted(OPERATIONS.keys() - on_page - dry_runs) == sorted(EXCEPTIONS)
     assert len(MANUAL["EXCEPTIONS"]) <= MOST_ROWS
+
+
+def test_only_the_consent_to_a_plan_leads_past_it():
+    sources = {
+        path.name: path.read_text() for path in [*PAGE.glob("parts/*"), *PAGE.glob("views/*")]
+    }
+    senders = {name for name, text in sources.items() if re.search(r"\btransmit\b", text)}
+    assert senders == {"api.js", "plans.js", "consent.js", "bulk.js"}
+
+
+def test_no_other_operation_has_the_route_of_a_planned_one():
+    """The page knows a planned change only by its method and path."""
+    patterns = [re.sub(r"\{\w+\}", "[^/]+", " ".join(OPERATIONS[name])) for name in PLANNED]
+    matching = {
+        name
+        for name, route in OPERATIONS.items()
+        if any(re.fullmatch(pattern, " ".join(route)) for pattern in patterns)
+    }
+    assert matching == PLANNED.keys()
 
 
 def test_the_manual_lists_the_exceptions():

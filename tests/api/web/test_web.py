@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 import httpx
 import pytest
 
+from novacron.api.operations.plans import PLANNED
 from novacron.api.web import files, sessions
 from novacron.security import Role
 from tests.api.calling import calling, records
@@ -46,6 +47,12 @@ async def test_the_files_need_no_token_and_are_sent_once(node: Node, client) -> 
         assert (await client.get(path)).status_code == 404
     assert (await client.get(SESSION)).json() == {"open": False}
     assert not [one for one in records(node) if one["outcome"] == "denied"]
+
+
+async def test_the_page_learns_which_changes_have_a_dry_run(client) -> None:
+    routes = (await client.get("/web/planned.json")).json()
+    assert "DELETE /vms/{vm}" in routes
+    assert len(routes) == len(PLANNED)
 
 
 def test_the_page_names_nothing_from_the_root_of_its_site() -> None:

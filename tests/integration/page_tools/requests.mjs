@@ -106,8 +106,9 @@ for (const call of calls) call.target = resolve(call.callee);
 const requests = calls.flatMap((call) => {
   if (call.file === CLIENT || call.target?.file !== CLIENT) return [];
   const name = (call.target.id ?? call.target.parent.id)?.name;
-  if (name !== "call" && !METHODS[name]) return [];
-  const [method, route] = name === "call" ? call.arguments : [null, ...call.arguments];
+  const takesMethod = name === "call" || name === "prepare";
+  if (!takesMethod && !METHODS[name]) return [];
+  const [method, route] = takesMethod ? call.arguments : [null, ...call.arguments];
   const where = `${relative(page, call.file)}:${call.loc.start.line}`;
   return callersOf(method).flatMap((given) =>
     (method ? texts(method, given) : [METHODS[name]]).flatMap((verb) => [...new Set(texts(route, given))].map((text) => [where, verb, text])),

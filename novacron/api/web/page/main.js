@@ -4,7 +4,8 @@
 // `{title, load(), render(loaded)}`, and optionally `every`, its poll interval in milliseconds,
 // and `pace(loaded)`, the least time between two loads that events cause.
 
-import { connection, get, getOptional, isTemporary, openSocket, sleep, user } from "./parts/api.js";
+import { connection, get, getOptional, isTemporary, loadPlannedRoutes, openSocket, sleep, user } from "./parts/api.js";
+import { sendWithConsent } from "./parts/consent.js";
 import { h, refresh, update } from "./parts/dom.js";
 import { dateTime } from "./parts/format.js";
 import { findSection, missingRole, showNavigation } from "./parts/navigation.js";
@@ -152,7 +153,7 @@ const readWithRetry = (work) => retryWhileUnavailable(work, (error) => showFailu
 // The token behind an open session may have been revoked.
 const whoami = () => get("/whoami").catch((error) => (error.status === 401 ? null : Promise.reject(error)));
 
-connection.logInAgain = logInAgain;
+Object.assign(connection, { logInAgain, sendWithConsent });
 keepTablesFitted();
 try {
   let refusal = await finishProviderLogin().catch((error) => error);
@@ -161,7 +162,7 @@ try {
     await logIn(main, refusal);
     identity = await readWithRetry(whoami);
   }
-  const { nodes } = await readWithRetry(() => getOptional("/nodes"));
+  const [{ nodes }] = await readWithRetry(() => Promise.all([getOptional("/nodes"), loadPlannedRoutes()]));
   user.node = nodes?.[0].name ?? "this node";
   await startAs(identity);
   addEventListener("hashchange", () => showCurrentView());

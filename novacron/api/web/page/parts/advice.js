@@ -101,6 +101,7 @@ const PLACES = {
   ...each("trash", { purge: "Purge", restore: "Restore" }, "Trash", "trash"),
   "user list": view("Users", "users", "admin"),
   "user show": view("Users", "users", "admin"),
+  "vm check": (name, about) => (name ?? about.vm ? vmPage(name, about) : view("VMs", "machines")()),
   "vm console": vmAction("Console"),
   "vm list": view("VMs", "machines"),
   "vm migrate": vmAction("Migrate"),

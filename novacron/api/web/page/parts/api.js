@@ -4,7 +4,7 @@
 const PREFIX = new URL("api/v1", document.baseURI).href;
 const UNAVAILABLE_STATUSES = [502, 503, 504];
 // The node gives a source 150 seconds more to answer.
-const timeoutMs = (route) => (route.startsWith("/source") ? 210000 : 60000);
+const usualTimeoutMs = (route) => (route.startsWith("/source") ? 210000 : 60000);
 
 /**
  * The logged-in user from /whoami, plus `node`, the name of the node that serves the page. projects.js
@@ -14,8 +14,11 @@ export const user = {};
 
 const projectHeader = () => (user.project ? { "novacron-project": user.project } : {});
 
-/** `interrupted`: the node may have restarted, ending the sessions of tokens. `login`: a pending `logInAgain()`, which main.js supplies. */
-export const connection = { interrupted: false, login: null, logInAgain: null };
+/** `interrupted`: the node may have restarted, ending the sessions of tokens. `login`: a pending `logInAgain()`, which main.js supplies, like `sendWithConsent`. */
+export const connection = { interrupted: false, login: null, logInAgain: null, sendWithConsent: null };
+
+/** Thrown for a change that the user has not agreed to. That is no failure, and nothing reports it. */
+export const NOT_SENT = new Error("The change was not sent");
 
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
@@ -58,8 +61,34 @@ function renewLogin() {
   return connection.login;
 }
 
-/** Send a request, retrying only on 401 and 429. Throws an Error with the problem's fields. */
-export async function call(method, route, body, headers = projectHeader()) {
+/** A pattern of the method and route for each change that has a dry run. */
+let planned = [];
+
+export async function loadPlannedRoutes() {
+  const response = await fetch(new URL("web/planned.json", document.baseURI), { method: "GET" }).catch(() => Promise.reject(unreachableError("GET")));
+  const routes = checkResponse("GET", response.status, await response.json().catch(() => null));
+  planned = routes.map((route) => new RegExp(`^${route.replace(/\{\w+\}/g, "[^/]+")}$`));
+}
+
+/** Describe a request without sending it, so that its plan can be shown first. */
+export const prepare = (method, route, body, headers = projectHeader()) => ({ method, route, body, headers });
+
+/** Return the request for the plan of a prepared one, or null if it has none or is a dry run itself. */
+export function dryRunOf(request) {
+  const [, node = "", own, query] = /^(\/nodes\/[^/]+(?=\/))?([^?]*)(.*)$/s.exec(request.route);
+  const isPlanned = !request.body?.dry_run && planned.some((pattern) => pattern.test(`${request.method} ${own}`));
+  return isPlanned ? { ...request, route: `${node}/plans${own}${query}` } : null;
+}
+
+/** Send a request. A change that has a plan passes consent.js, so that no caller can omit that. */
+export function call(method, route, body, headers) {
+  const request = prepare(method, route, body, headers);
+  return dryRunOf(request) ? connection.sendWithConsent(request) : transmit(request);
+}
+
+/** Send a prepared request without asking, retrying only on 401 and 429. Throws an Error with the problem's fields. */
+export async function transmit(request) {
+  const { method, route, body, headers, timeoutMs = usualTimeoutMs(route) } = request;
   const loggedIn = user.role && !/^\/(session|login)(\/|$)/.test(route) && !(connection.login && route === "/whoami");
   if (loggedIn) await connection.login;
   const lost = () => Promise.reject(unreachableError(method));
@@ -67,13 +96,13 @@ export async function call(method, route, body, headers = projectHeader()) {
     method,
     headers: { "content-type": "application/json", ...headers },
     body: body && JSON.stringify(body),
-    signal: AbortSignal.timeout(timeoutMs(route)),
+    signal: AbortSignal.timeout(timeoutMs),
   }).catch(lost);
   // After wrong passwords, the wait is minutes, and the dialog must say so.
   const seconds = response.status === 429 && !(method === "POST" && route === "/account") && Number(response.headers.get("retry-after"));
   if (loggedIn && (seconds || response.status === 401)) {
     await (seconds ? sleep(1000 * seconds) : renewLogin());
-    return call(method, route, body, headers);
+    return transmit(request);
   }
   const content = await response.json().catch((error) => (error instanceof SyntaxError ? null : lost()));
   return checkResponse(method, response.status, content);

@@ -1,11 +1,11 @@
 // Making backups, and what can be done with one in the lists of a target and of a VM.
 
-import { call, get, path, post, user } from "./api.js";
+import { call, get, path, post, prepare, user } from "./api.js";
 import { describeBackup, restoreBackup } from "./backup-restore-forms.js";
 import { bulkTitle, runOnEach } from "./bulk.js";
 import { h } from "./dom.js";
 import { bytes, dateTime } from "./format.js";
-import { checkbox, confirm, field, openForm, openOnce, select } from "./forms.js";
+import { checkbox, confirmChange, field, openForm, openOnce, select } from "./forms.js";
 import { operatesCluster, projectOf, projectRecord, shortName, typedName } from "./projects.js";
 import { actionButton, note } from "./widgets.js";
 
@@ -27,15 +27,14 @@ export const backUpMany = (vms) =>
     if (!targets.length) throw new Error("The cluster has no backup target. An administrator can add one under Backups.");
     const title = bulkTitle("Back up", vms);
     const fields = [select("Target", "target", targets.map(({ name }) => [name, name])), fullField()];
-    openForm(title, "Back up", fields, (request) => runOnEach(title, vms, (vm) => post(path`/vms/${vm.id}/backups`, request), { atOnce: 4 }));
+    openForm(title, "Back up", fields, (request) => runOnEach(title, vms, (vm) => prepare("POST", path`/vms/${vm.id}/backups`, request), { atOnce: 4 }));
   });
 
 const chosen = (backup) => ({ target: backup.target, source: backup.id });
 
 function replace(backup) {
   const fields = [h("p", {}, "The VM's disks move to the trash. A running VM is powered off and started again."), vmField(ownVm(backup))];
-  const submit = ({ vm }) => post(path`/vms/${vm}/backups/restore`, chosen(backup));
-  openForm(`Replace disks with ${describeBackup(backup)}`, "Replace", fields, submit, "danger");
+  confirmChange(`Replace disks with ${describeBackup(backup)}`, "Replace", fields, ({ vm }) => prepare("POST", path`/vms/${vm}/backups/restore`, chosen(backup)));
 }
 
 function attach(backup) {
@@ -61,8 +60,8 @@ function verify(backup) {
 }
 
 const remove = (backup) =>
-  confirm(`Delete ${describeBackup(backup)}`, "Delete", "This backup is lost permanently. The others stay whole.", () =>
-    call("DELETE", path`/backup-targets/${backup.target}/backups/${backup.id}`),
+  confirmChange(`Delete ${describeBackup(backup)}`, "Delete", "This backup is lost permanently. The others stay whole.", () =>
+    prepare("DELETE", path`/backup-targets/${backup.target}/backups/${backup.id}`),
   );
 
 const kind = (one) => (!one.complete ? "damaged" : one.incremental ? "incremental" : "full");

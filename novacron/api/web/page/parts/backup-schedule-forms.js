@@ -1,10 +1,10 @@
 // Creating, changing, pausing and deleting backup schedules.
 
-import { call, get, path, post, user } from "./api.js";
+import { get, path, post, prepare, user } from "./api.js";
 import { mayDeleteBackups } from "./backup-forms.js";
 import { h } from "./dom.js";
 import { parseList } from "./format.js";
-import { checkbox, confirm, field, openForm, openOnce, pair, select, tagsField } from "./forms.js";
+import { checkbox, confirmChange, field, openForm, openOnce, pair, select, tagsField } from "./forms.js";
 import { withTrial } from "./notices.js";
 import { DEFAULT_PROJECT, loadProjects, projectNames, projectOf, qualifiedName, shortName, targetProject, typedName } from "./projects.js";
 import { actionButton, note } from "./widgets.js";
@@ -96,13 +96,13 @@ export function scheduleBackups(vms) {
 const sentName = (one) => qualifiedName(plainName(one.name));
 
 const deleteSchedule = (one) =>
-  confirm(`Delete ${scheduleName(one.name)}`, "Delete", "Its backups stay, and no longer expire.", () =>
-    call("DELETE", path`/backup-schedules/${sentName(one)}` + (one.by_members ? "?by_members=true" : "")),
+  confirmChange(`Delete ${scheduleName(one.name)}`, "Delete", "Its backups stay, and no longer expire.", () =>
+    prepare("DELETE", path`/backup-schedules/${sentName(one)}` + (one.by_members ? "?by_members=true" : "")),
   );
 
 function pause(one) {
-  const consequence = h("p", {}, "It creates no backups, deletes none and raises no alert until it is resumed.");
-  openForm(`Pause ${scheduleName(one.name)}`, "Pause", consequence, () => post(path`/backup-schedules/${sentName(one)}/pause`, whose(one)));
+  const consequence = "It creates no backups, deletes none and raises no alert until it is resumed.";
+  confirmChange(`Pause ${scheduleName(one.name)}`, "Pause", consequence, () => prepare("POST", path`/backup-schedules/${sentName(one)}/pause`, whose(one)));
 }
 
 function resume(one) {

@@ -1,5 +1,7 @@
 // Runs one request for each of many VMs, a few at a time, and reports on all in one notification.
 
+import { transmit } from "./api.js";
+import { obtainConsent, surprises } from "./consent.js";
 import { h, refresh } from "./dom.js";
 import { count, someOf } from "./format.js";
 import { openNotification, waitForTask } from "./notices.js";
@@ -23,13 +25,10 @@ async function finish(response) {
   throw Object.assign(new Error(error ? [error.what, error.why].filter(Boolean).join(": ") : state), { node: error?.node });
 }
 
-async function work(title, vms, begin, { atOnce = AT_ONCE, skip }) {
+async function work(title, waiting, skipped, changeOf, consent, atOnce) {
   const show = openNotification(title);
-  const skipped = Map.groupBy(vms, (vm) => skip?.(vm) || "");
-  const waiting = skipped.get("") ?? [];
-  skipped.delete("");
   const total = waiting.length;
-  const [failures, warnings] = [[], []];
+  const [failures, warnings, responses] = [[], [], []];
   let [ended, dropped] = [0, []];
 
   function dropRest() {
@@ -43,7 +42,10 @@ async function work(title, vms, begin, { atOnce = AT_ONCE, skip }) {
     for (let vm; (vm = waiting.shift()); ended++) {
       showProgress();
       try {
-        const text = await finish(await begin(vm));
+        const change = await changeOf(vm);
+        const response = change && (await transmit(change));
+        const text = await finish(response);
+        responses.push({ plan: response?.plan });
         if (text) warnings.push(`${shortName(vm.name)}: ${text}`);
       } catch (error) {
         failures.push(`${shortName(vm.name)}${error.node ? ` on ${error.node}` : ""}: ${error.message}`);
@@ -62,13 +64,29 @@ async function work(title, vms, begin, { atOnce = AT_ONCE, skip }) {
     failures.length > 0 && [h("p", {}, `${failures.length} of ${count(ended, "VM")} failed:`), failures.toSorted().map(note)],
     dropped.length > 0 && warning(`Not begun: ${names(dropped)}`),
     warnings.map((text) => warning(text)),
+    responses.length > 0 && surprises(consent, responses),
     [...skipped].map(([why, some]) => note(`${why}: ${names(some)}`)),
   );
   refresh();
 }
 
+/** Return the changes to be planned. A VM whose change cannot be prepared fails later, where that is reported. */
+async function prepareAll(vms, changeOf) {
+  const changes = [];
+  for (let at = 0; at < vms.length; at += AT_ONCE) {
+    changes.push(...(await Promise.allSettled(vms.slice(at, at + AT_ONCE).map(async (vm) => changeOf(vm)))));
+  }
+  return changes.map(({ value }) => value).filter(Boolean);
+}
+
 /**
- * Call `begin(vm)` for each VM, in the background. At most `atOnce` requests and their tasks are under way.
- * `skip(vm)` may return why a VM needs nothing, such as "Already running".
+ * Obtain consent to the plan for all VMs, as consent.js does, and then change them in the background. `changeOf(vm)`
+ * prepares the request, if one is needed, and is called again just before it is sent. At most `atOnce` requests and
+ * their tasks are under way. `skip(vm)` may return why a VM needs nothing, such as "Already running".
  */
-export const runOnEach = (title, vms, begin, options = {}) => void work(title, vms, begin, options);
+export async function runOnEach(title, vms, changeOf, { atOnce = AT_ONCE, skip } = {}) {
+  const skipped = Map.groupBy(vms, (vm) => skip?.(vm) || "");
+  const chosen = skipped.get("") ?? [];
+  skipped.delete("");
+  work(title, chosen, skipped, changeOf, await obtainConsent(prepareAll(chosen, changeOf)), atOnce);
+}

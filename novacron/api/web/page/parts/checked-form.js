@@ -8,7 +8,8 @@ const CHECK = "Check";
 
 /**
  * Open a form whose button first calls `check(values)`, which returns `{content, isReady}`. Only if that is ready,
- * and no field has changed since, does the button become `verb` and call `submit(values)`.
+ * and no field has changed since, does the button become `verb` and call `submit(values)`. If that sends planned
+ * changes, `check` also returns them as `changes`, and their plan is shown with the rest.
  */
 export function openCheckedForm(title, verb, fields, { check, submit, className = "primary" }) {
   const plan = h("div", { class: "view plan", role: "group", "aria-label": "Dry run", tabindex: -1 });
@@ -25,17 +26,19 @@ export function openCheckedForm(title, verb, fields, { check, submit, className 
   async function proceed(values) {
     if (JSON.stringify(values) === checked) return submit(values);
     const before = edits;
+    preview([]);
     show([h("progress", { "aria-label": "Progress" }), note("Checking. Nothing is changed yet.")]);
-    const { content, isReady } = await check(values).finally(() => show([]));
+    const { content, isReady, changes = [] } = await check(values).finally(() => show([]));
     if (edits === before) {
       show(content, isReady ? values : null);
       // Away from the fields and the button, where a second Enter would confirm what nobody has read.
       plan.focus();
+      if (isReady) await preview(changes);
     }
     return STAY_OPEN;
   }
 
-  const { form, submitButton } = openForm(title, CHECK, [fields, plan], proceed);
+  const { form, submitButton, preview } = openForm(title, CHECK, [fields, plan], proceed);
   form.parentElement.classList.add("wide");
   form.addEventListener("input", ({ target }) => {
     if (plan.contains(target)) return;

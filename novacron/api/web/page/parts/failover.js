@@ -1,12 +1,13 @@
 // Fail-over and replication of a VM: status, settings dialog and recovery dialog.
 
-import { call, get, nodePrefix, path, post } from "./api.js";
+import { call, get, nodePrefix, path, prepare } from "./api.js";
 import { nodeChoices } from "./cluster.js";
 import { h, update } from "./dom.js";
 import { dateTime, duration, exactInterval, parseInterval } from "./format.js";
-import { checkbox, field, openForm, openOnce, pair, select } from "./forms.js";
+import { checkbox, confirmChange, field, openForm, openOnce, pair, select } from "./forms.js";
 import { clusterButton } from "./network-forms.js";
 import { openNotification } from "./notices.js";
+import { pageRemedy } from "./plans.js";
 import { bestSharedPool } from "./pool-choices.js";
 import { qualifiedName } from "./projects.js";
 import { badge, button, facts, note, row } from "./widgets.js";
@@ -92,8 +93,8 @@ export function failoverVerdict({ pools, nodes }, describe) {
 
 /** Rethrow a refusal of fail-over or replication, whose remedy names options of the command line. */
 export function withPageRemedy(error) {
-  const remedy = "Keep the VM's disks, ISOs and kernel in shared pools; or else keep its disks in unshared pools, and set a replication interval.";
-  throw /--replicate/.test(error.remedy) ? Object.assign(error, { remedy, key: null }) : error;
+  const remedy = pageRemedy(error.remedy);
+  throw remedy === error.remedy ? error : Object.assign(error, { remedy, key: null });
 }
 
 export async function editFailover(vm) {
@@ -123,9 +124,8 @@ async function openRecoverDialog(vm) {
     select("Destination node", "node", nodeChoices(up), holder?.node_id),
     checkbox(`The host of ${vm.node} is powered off`, "node_is_off"),
   ];
-  openForm(`Recover ${vm.name}`, "Recover", fields, ({ node, ...wanted }) =>
-    post(nodePrefix(node) + path`/cluster/vms/${vm.id}/recover`, wanted),
-  );
+  const changeOf = ({ node, ...wanted }) => prepare("POST", nodePrefix(node) + path`/cluster/vms/${vm.id}/recover`, wanted);
+  confirmChange(`Recover ${vm.name}`, "Recover", fields, changeOf, { className: "primary" });
 }
 
 export const recoverButton = (vm) => clusterButton("Recover", () => openOnce(() => openRecoverDialog(vm)));
@@ -154,17 +154,16 @@ function describeFence({ fence, fence_seconds, fence_risk }) {
   return `Waits up to ${duration(fence_seconds)} for the former host's ${fence === "locks" ? "NFS locks" : "watchdog"}`;
 }
 
-/** Render a VM's fail-over status. `losses` are the nodes from /cluster/forecast. */
-export function failoverFacts(vm, losses = []) {
-  const forecast = losses.flatMap((node) => node.vms).find((one) => one.id === vm.id);
+/** Render a VM's fail-over settings. Its promises say where it would go and what it would lose. */
+export function failoverFacts(vm) {
   const enabled = vm.on_node_loss === "restart";
   return facts({
     "Fail-over": badge(enabled ? "enabled" : "off"),
-    [`If ${vm.node} fails`]: !vm.stranded && (enabled ? forecast && describeForecast(forecast) : "Waits for the node"),
+    [`If ${vm.node} fails`]: !vm.stranded && !enabled && "Waits for the node",
     Replication: vm.replicate_seconds ? `Every ${exactInterval(vm.replicate_seconds)}` : "Off",
     Replica: vm.replica && replicaState(vm),
     Fence: vm.fence && describeFence(vm),
-    "Possible data loss": vm.possible_loss_seconds != null && `Writes of the last ${duration(vm.possible_loss_seconds)}`,
+    "Possible data loss": !vm.promises && vm.possible_loss_seconds != null && `Writes of the last ${duration(vm.possible_loss_seconds)}`,
     "On host shutdown": vm.on_host_shutdown === "migrate" ? "Migrates to another node" : "Stays on the host",
     "Last fail-over": vm.taken_from && `From ${vm.taken_from}, ${dateTime(vm.taken_at)}${vm.taken_why ? `, because ${vm.taken_why}` : ""}`,
   });

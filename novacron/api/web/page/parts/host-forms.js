@@ -1,11 +1,11 @@
 // Dialogs that cordon, drain and remove a node.
 
-import { call, get, getOptional, nodePrefix, path, post, user } from "./api.js";
+import { get, getOptional, nodePrefix, path, post, prepare, user } from "./api.js";
 import { openCheckedForm } from "./checked-form.js";
 import { findNode, nodeChoices } from "./cluster.js";
 import { h } from "./dom.js";
 import { count, someOf } from "./format.js";
-import { checkbox, field, openForm, select, showResult } from "./forms.js";
+import { checkbox, confirmChange, field, openForm, select, showResult } from "./forms.js";
 import { drainPlan } from "./host-plans.js";
 import { errorBanner, warning } from "./widgets.js";
 
@@ -53,8 +53,8 @@ function removalOutcomes({ vms, fates = [], lost_copies = [] }) {
   ];
 }
 
-async function removeNode({ node_id: id, name }, revoke) {
-  const outcomes = removalOutcomes(await call("DELETE", path`/cluster/nodes/${id}`));
+async function finishRemoval({ node_id: id, name }, removal, revoke) {
+  const outcomes = removalOutcomes(removal);
   // Only after the removal, which refuses a node that is still up: a revocation cannot be undone.
   const revocation = revoke && (await post("/certificates/revoke", { target: id, reason: "cessation-of-operation" }).catch((error) => ({ error })));
   location.hash = "/quorum";
@@ -80,5 +80,7 @@ export async function openRemoveNode(id) {
     field(`The host of ${node.name} is permanently off`, "is_off", { type: "checkbox", required: true }),
     user.cluster_role === "admin" && checkbox("Revoke its certificates, so that it cannot rejoin", "revoke"),
   ];
-  openForm(`Remove ${node.name}`, "Remove", fields, ({ revoke }) => removeNode(node, revoke), "danger");
+  confirmChange(`Remove ${node.name}`, "Remove", fields, () => prepare("DELETE", path`/cluster/nodes/${node.node_id}`), {
+    after: (removal, { revoke }) => finishRemoval(node, removal, revoke),
+  });
 }

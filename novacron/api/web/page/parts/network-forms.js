@@ -1,8 +1,8 @@
 // Dialogs that create, edit and delete a guest network, and the fields that describe a new NIC.
 
-import { call, path, post, user } from "./api.js";
+import { call, path, post, prepare, user } from "./api.js";
 import { parseList } from "./format.js";
-import { checkbox, confirm, field, openForm, pair, select } from "./forms.js";
+import { checkbox, confirmChange, field, openForm, pair, select } from "./forms.js";
 import { allows, isShared, operatesCluster, projectOf, projectRecord, qualifiedName, shortName } from "./projects.js";
 import { actionButton } from "./widgets.js";
 
@@ -80,9 +80,8 @@ export function editNetwork(network) {
 }
 
 export const deleteNetwork = (network) =>
-  confirm(`Delete ${network.name}`, "Delete", "The network will be removed from all nodes. No VM may have a NIC on it.", async () => {
-    await call("DELETE", networkPath(network));
-    location.hash = "/networks";
+  confirmChange(`Delete ${network.name}`, "Delete", "The network will be removed from all nodes.", () => prepare("DELETE", networkPath(network)), {
+    after: () => (location.hash = "/networks"),
   });
 
 /** Return select options for what `project` may use of `networks` and the user network, its default first. */

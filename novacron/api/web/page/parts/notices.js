@@ -1,6 +1,6 @@
 // Notifications that show the progress and outcome of the user's requests.
 
-import { get, isTemporary, path, post, sleep } from "./api.js";
+import { get, isTemporary, NOT_SENT, path, post, sleep } from "./api.js";
 import { h, refresh, update } from "./dom.js";
 import { bytes, duration, rate } from "./format.js";
 import { withCommands } from "./manual.js";
@@ -129,6 +129,6 @@ export async function runRequest(work, title = "Request") {
   try {
     await trackTask(title, (await work()) ?? {});
   } catch (error) {
-    openNotification(title)("failed", failure({ what: error.message, ...error }));
+    if (error !== NOT_SENT) openNotification(title)("failed", failure({ what: error.message, ...error }));
   }
 }

@@ -1,10 +1,11 @@
 // Dialogs that add, grow, remove, accept and give up storage pools.
 
-import { call, nodePrefix, path, post } from "./api.js";
+import { nodePrefix, path, post, prepare } from "./api.js";
 import { openCheckedForm } from "./checked-form.js";
+import { sendWithConsent } from "./consent.js";
 import { h } from "./dom.js";
 import { bytes } from "./format.js";
-import { checkbox, confirm, field, nameField, openForm, pair, textOrFile } from "./forms.js";
+import { checkbox, confirm, confirmChange, field, nameField, openForm, pair, textOrFile } from "./forms.js";
 import { openNotification, withTrial } from "./notices.js";
 import { note, warning } from "./widgets.js";
 
@@ -75,7 +76,7 @@ export function removePool(pool) {
     h("p", {}, isCeph(pool) ? "Removes the pool and its key from all nodes. Nothing is deleted in Ceph." : `Removes the pool${pool.shared ? " from all nodes" : ""}. Nothing is deleted in ${pool.path}.`),
     checkbox("Also if it is unreachable or in use: its VMs then cannot start", "force"),
   ];
-  openForm(`Remove ${pool.name}`, "Remove", fields, ({ force }) => call("DELETE", path`/pools/${pool.name}?force=${force}`), "danger");
+  confirmChange(`Remove ${pool.name}`, "Remove", fields, ({ force }) => prepare("DELETE", path`/pools/${pool.name}?force=${force}`));
 }
 
 export const acceptPool = (node, pool) =>
@@ -99,20 +100,19 @@ function renderLosses(reports) {
 
 /** A shared pool is given up on all nodes that wait for it. */
 export function giveUpPool(node, pool) {
-  const send = (prefix, request) => post(prefix + path`/pools/${pool.name}/give-up`, request);
-  let others = [];
+  const route = (prefix) => prefix + path`/pools/${pool.name}/give-up`;
+  let changes = [];
   const text = "For a pool that is gone for good. This deletes nothing, but its VMs, disks and images can then be deleted. Accept undoes it.";
   openCheckedForm(`Give up ${pool.name}`, "Give up", h("p", {}, text), {
     className: "danger",
     async check() {
-      const reports = [await send(node.prefix, { dry_run: true })];
-      others = reports[0].other_nodes.map(nodePrefix);
-      for (const prefix of others) reports.push(await send(prefix, { dry_run: true }));
-      return { content: renderLosses(reports), isReady: true };
-    },
-    async submit() {
+      const reports = [await post(route(node.prefix), { dry_run: true })];
+      const others = reports[0].other_nodes.map(nodePrefix);
+      for (const prefix of others) reports.push(await post(route(prefix), { dry_run: true }));
       // The selected node last, so that after a failure it still offers this and names the others.
-      for (const prefix of [...others, node.prefix]) await send(prefix, {});
+      changes = [...others, node.prefix].map((prefix) => prepare("POST", route(prefix), {}));
+      return { content: renderLosses(reports), isReady: true, changes };
     },
+    submit: () => sendWithConsent(...changes),
   });
 }

@@ -1,9 +1,9 @@
 // Dialogs that create, edit, rename and delete a project.
 
-import { call, path, post } from "./api.js";
+import { call, path, post, prepare } from "./api.js";
 import { h } from "./dom.js";
 import { exactSize, parseList, parseSize } from "./format.js";
-import { checkbox, confirm, field, openForm, pair } from "./forms.js";
+import { checkbox, confirmChange, field, openForm, pair } from "./forms.js";
 import { note } from "./widgets.js";
 
 const NO_LIMIT = -1;
@@ -82,7 +82,7 @@ const HOW_TO_MOVE = "Only an empty project can be renamed. Otherwise create a pr
 
 export function renameProject({ name }) {
   const fields = [
-    h("p", {}, "Its settings and the roles of users and groups stay. Its tokens end. Backups stay with their name: a later project of the former name gets them, and this one gets any of the new name."),
+    h("p", {}, "Its settings, its backups and the roles of users and groups stay. Its tokens end."),
     field("New name", "name", { required: true, value: name, hint: "Up to 32 letters, digits and hyphens" }),
     note(HOW_TO_MOVE),
   ];
@@ -94,7 +94,6 @@ export function renameProject({ name }) {
 }
 
 export const deleteProject = ({ name }) =>
-  confirm(`Delete ${name}`, "Delete", "Its roles and tokens end, and its backups stay. It must have no VMs, networks, images or trash.", async () => {
-    await call("DELETE", path`/projects/${name}`);
-    location.hash = "/projects";
+  confirmChange(`Delete ${name}`, "Delete", "Its roles and tokens end. Its backups stay, and then belong to the administrators.", () => prepare("DELETE", path`/projects/${name}`), {
+    after: () => (location.hash = "/projects"),
   });

@@ -1,9 +1,9 @@
 // Dialogs that pair this cluster with another site, change what it may do here, and end the pairing.
 
-import { call, path, post } from "./api.js";
+import { call, path, post, prepare } from "./api.js";
 import { h } from "./dom.js";
 import { dateTime, exactInterval, exactSize, parseInterval, parseList, parseSize } from "./format.js";
-import { checkbox, confirm, field, openForm, pair, textOrFile } from "./forms.js";
+import { checkbox, confirmChange, field, openForm, pair, textOrFile } from "./forms.js";
 import { showSecret } from "./secrets.js";
 import { warning } from "./widgets.js";
 
@@ -98,8 +98,5 @@ export function revokeSite({ name, state }) {
     state === "invited"
       ? "Its token stops working."
       : "All connections close at once, and no more rounds travel in either direction. The copies at both sites stay. To undo this, both sites must pair again.";
-  confirm(`Revoke site ${name}`, "Revoke", consequence, async () => {
-    await post(`${sitePath(name)}/revoke`);
-    location.hash = "/sites";
-  });
+  confirmChange(`Revoke site ${name}`, "Revoke", consequence, () => prepare("POST", `${sitePath(name)}/revoke`), { after: () => (location.hash = "/sites") });
 }

@@ -1,10 +1,10 @@
 // Dialogs that create, change and remove a protection.
 
-import { get, post } from "./api.js";
+import { get, post, prepare } from "./api.js";
 import { openCheckedForm } from "./checked-form.js";
 import { h } from "./dom.js";
 import { bitRate, duration, exactInterval, parseBitRate, parseInterval, parseList } from "./format.js";
-import { confirm, field, openForm, pair, select, tagsField } from "./forms.js";
+import { confirmChange, field, openForm, pair, select, tagsField } from "./forms.js";
 import { projectNames, projectOf } from "./projects.js";
 import { keepsUp } from "./site-status.js";
 import { facts, warning } from "./widgets.js";
@@ -49,9 +49,8 @@ async function withProjectVms({ project, ...request }) {
   return { ...request, vms: [...(request.vms ?? []), ...ids] };
 }
 
-function renderPlan({ protection, covers, min_history_seconds: least, warnings }, { protections, sent }) {
+function renderPlan({ protection, covers, min_history_seconds: least, warnings }, { protections }) {
   const isOwn = (one, name) => one.site === protection.site && name === protection.name;
-  const dropped = sent.filter((copy) => isOwn(copy, copy.protection) && !covers.includes(copy.name)).map((copy) => copy.name);
   return [
     facts({
       Protection: `${protection.name} (${protections.some((one) => isOwn(one, one.name)) ? "changed" : "new"})`,
@@ -59,7 +58,6 @@ function renderPlan({ protection, covers, min_history_seconds: least, warnings }
       History: least > protection.keep_seconds ? `${duration(least)}, the minimum of ${protection.site}` : formatKeep(protection),
       "Keeps up": keepsUp(protection),
     }),
-    dropped.length > 0 && warning(`It no longer covers ${someNames(dropped)}.`),
     warnings.map((text) => warning(text)),
   ];
 }
@@ -90,18 +88,21 @@ export function editProtection(status, old) {
     }),
   ];
 
-  async function send(values, dry_run) {
+  async function requestOf(values) {
     if (!values.vms && !values.tags && !values.project) throw new Error("Nothing is selected. Enter VMs or tags, or choose a project.");
     const { vms, tags, project, ...settings } = values;
     // An unchanged list is not sent, so that deleted VMs keep their place for a return from the trash.
     const isSame = old && formatCoverage({ vms, tags, project }) === formatCoverage(old);
-    const request = isSame ? settings : { ...(await withProjectVms(values)), replace: Boolean(old) };
-    return post("/site-protections", { ...request, dry_run });
+    return isSame ? settings : { ...(await withProjectVms(values)), replace: Boolean(old) };
   }
 
   openCheckedForm(old ? `Edit protection ${old.name}` : "Protect VMs", "Save", fields, {
-    check: async (values) => ({ content: renderPlan(await send(values, true), status), isReady: true }),
-    submit: (values) => send(values, false),
+    async check(values) {
+      const request = await requestOf(values);
+      const content = renderPlan(await post("/site-protections", { ...request, dry_run: true }), status);
+      return { content, isReady: true, changes: [prepare("POST", "/site-protections", request)] };
+    },
+    submit: async (values) => post("/site-protections", await requestOf(values)),
   });
 }
 
@@ -113,11 +114,7 @@ export function sendRound({ id, name, site }) {
   });
 }
 
-export async function removeProtection({ name, site }) {
-  const send = (dry_run) => post("/site-protections/remove", { site, protection: name, dry_run });
-  const { vms } = await send(true);
-  const consequence = vms.length
-    ? `The rounds of ${someNames(vms)} end. Site ${site} deletes each copy when its history has run out.`
-    : "No VM's rounds end.";
-  confirm(`Remove protection ${name}`, "Remove", consequence, () => send(false));
+export function removeProtection({ name, site }) {
+  const consequence = `Site ${site} deletes each copy whose rounds end, once its history has run out.`;
+  confirmChange(`Remove protection ${name}`, "Remove", consequence, () => prepare("POST", "/site-protections/remove", { site, protection: name }));
 }

@@ -1,10 +1,10 @@
 // Dialogs that test, promote and discard the copies held here, and switch VMs to another site.
 
-import { call, get, post } from "./api.js";
+import { get, post, prepare } from "./api.js";
 import { openCheckedForm } from "./checked-form.js";
 import { h } from "./dom.js";
 import { count, dateTime, duration, parseInterval } from "./format.js";
-import { checkbox, confirm, field, openForm, pair, select, tagsField } from "./forms.js";
+import { checkbox, confirmChange, field, openForm, pair, select, tagsField } from "./forms.js";
 import { waitForTask } from "./notices.js";
 import { projectOf } from "./projects.js";
 import { sitePath } from "./site-pairing-forms.js";
@@ -117,7 +117,7 @@ export function switchVms({ sent, copy }) {
     return { ...chosen, vms: [...(chosen.vms ?? []), ...ids] };
   }
   const route = (site) => `${sitePath(site)}/switch`;
-  const check = ({ site, ...body }) => dryRun(route(site), body).then(switchPlan);
+  const check = async ({ site, ...body }) => ({ ...switchPlan(await dryRun(route(site), body)), changes: [prepare("POST", route(site), body)] });
   const submit = ({ site, ...body }) => post(route(site), body);
   const fields = [
     h("p", {}, "For planned work: shuts the VMs down, sends a last round, and starts them at the other site."),
@@ -134,8 +134,5 @@ export function switchVms({ sent, copy }) {
 
 export function discardCopy(copy) {
   const consequence = `The copy from ${copy.site} is deleted permanently, with its ${count(copy.rounds, "round")}. If the VM is still protected, its next round sends a new one.`;
-  confirm(`Discard ${copy.name}`, "Discard", consequence, async () => {
-    await call("DELETE", copyRoute(copy));
-    location.hash = "/sites";
-  });
+  confirmChange(`Discard ${copy.name}`, "Discard", consequence, () => prepare("DELETE", copyRoute(copy)), { after: () => (location.hash = "/sites") });
 }

@@ -1,10 +1,11 @@
 // Dialogs that import or try VMs of a source, the progress of an import, and its cancellation.
 
-import { call, get, path, post } from "./api.js";
+import { get, path, post, prepare } from "./api.js";
 import { openCheckedForm } from "./checked-form.js";
+import { sendWithConsent } from "./consent.js";
 import { h } from "./dom.js";
 import { bitRate, bytes, count, parseBitRate, parseInterval, rate, sortByName } from "./format.js";
-import { checkbox, field, openForm, openOnce, pair, select, showResult, sizeField } from "./forms.js";
+import { checkbox, field, openForm, openOnce, openPlannedForm, pair, select, showResult, sizeField } from "./forms.js";
 import { withCommands } from "./manual.js";
 import { networkChoices } from "./network-forms.js";
 import { bulletBanner, omissions, waitForTask } from "./notices.js";
@@ -58,7 +59,7 @@ function describeVm(vm, { live }, isOnly) {
 }
 
 /** Open a form that shows the node's plan for `toRequest(values)`, and then starts it. */
-function openPlannedForm(title, verb, fields, source, toRequest) {
+function openImportForm(title, verb, fields, source, toRequest) {
   openCheckedForm(title, verb, fields, {
     async check(values) {
       const request = toRequest(values);
@@ -83,7 +84,7 @@ export const importVms = (source, vms) =>
       networkFields(theirs, networkChoices(sortByName(networks), targetProject())),
       h("details", {}, h("summary", {}, "More options"), sizeFields(), copyFields(vms)),
     ];
-    openPlannedForm(`Import ${subject(vms)}`, "Import", fields, source, ({ method, ...values }) => ({
+    openImportForm(`Import ${subject(vms)}`, "Import", fields, source, ({ method, ...values }) => ({
       ...Object.fromEntries(Object.entries(values).filter(([name]) => !name.startsWith("network"))),
       vms: vms.map((vm) => vm.id),
       live: method === "live",
@@ -99,7 +100,7 @@ export const tryVm = (source, vm) =>
       pair(poolField(pools), field("Discard after", "trial_seconds", { parse: parseInterval, placeholder: "1h" })),
       h("details", {}, h("summary", {}, "More options"), nameField(), sizeFields()),
     ];
-    openPlannedForm(`Try ${vm.name}`, "Start trial", fields, source, (values) => ({ ...values, vms: [vm.id], trial: true }));
+    openImportForm(`Try ${vm.name}`, "Start trial", fields, source, (values) => ({ ...values, vms: [vm.id], trial: true }));
   });
 
 function writes({ has_written, written_bytes }) {
@@ -116,14 +117,15 @@ async function cancelImport(id) {
     !trial && (has_written ? warning(writes(preview)) : h("p", {}, writes(preview))),
     !trial && has_written && field("Discard what the guest has written", "discard_writes", { type: "checkbox", required: true }),
   ];
-  async function submit({ discard_writes = false }) {
-    const { task } = await call("DELETE", path`/vms/${id}/import?discard_writes=${discard_writes}`);
+  const changeOf = ({ discard_writes = false }) => prepare("DELETE", path`/vms/${id}/import?discard_writes=${discard_writes}`);
+  async function submit(values) {
+    const { task } = await sendWithConsent(changeOf(values));
     const { state, error, result } = await waitForTask(task);
     if (state !== "done") throw Object.assign(new Error(error?.what ?? "The task was cancelled"), error);
     if (location.hash.startsWith("#/machines/")) location.hash = "/machines";
     showResult(`${name} was deleted`, [!trial && h("p", {}, writes(result)), h("p", {}, withCommands(result.going_back))]);
   }
-  openForm(`${trial ? "End the trial" : "Cancel the import"} of ${preview.source_vm}`, trial ? "Discard" : "Delete and go back", fields, submit, "danger");
+  openPlannedForm(`${trial ? "End the trial" : "Cancel the import"} of ${preview.source_vm}`, trial ? "Discard" : "Delete and go back", fields, (values) => [changeOf(values)], submit);
 }
 
 /** Render the button that cancels the import of the VM `id`, or ends its trial. */

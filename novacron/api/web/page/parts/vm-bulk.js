@@ -1,6 +1,6 @@
 // The actions on the selected VMs of the list.
 
-import { call, get, path, post } from "./api.js";
+import { get, path, prepare } from "./api.js";
 import { bulkTitle, runOnEach } from "./bulk.js";
 import { h } from "./dom.js";
 import { parseList, sortByName } from "./format.js";
@@ -19,20 +19,20 @@ const ifStopped = (why) => (vm) => vm.state === "stopped" && why;
 
 function start(vms) {
   const skip = (vm) => vm.state === "running" && "Already running";
-  runOnEach(bulkTitle("Start", vms), vms, (vm) => (vm.state === "paused" ? post(path`/vms/${vm.id}/resume`) : post(path`/vms/${vm.id}/start`)), { skip });
+  return runOnEach(bulkTitle("Start", vms), vms, (vm) => (vm.state === "paused" ? prepare("POST", path`/vms/${vm.id}/resume`) : prepare("POST", path`/vms/${vm.id}/start`)), { skip });
 }
 
 function stop(vms) {
   const title = bulkTitle("Stop", vms);
   openForm(title, "Stop", forceCheckbox(), (request) =>
-    runOnEach(title, vms, (vm) => post(path`/vms/${vm.id}/stop`, request), { skip: ifStopped("Already stopped") }),
+    runOnEach(title, vms, (vm) => prepare("POST", path`/vms/${vm.id}/stop`, request), { skip: ifStopped("Already stopped") }),
   );
 }
 
 function restart(vms) {
   const title = bulkTitle("Restart", vms);
   openForm(title, "Restart", [h("p", {}, "Stopped VMs stay stopped."), forceCheckbox()], (request) =>
-    runOnEach(title, vms, (vm) => post(path`/vms/${vm.id}/restart`, request), { skip: ifStopped("Not running") }),
+    runOnEach(title, vms, (vm) => prepare("POST", path`/vms/${vm.id}/restart`, request), { skip: ifStopped("Not running") }),
   );
 }
 
@@ -50,7 +50,7 @@ async function migrate(vms) {
   openForm(title, "Migrate", fields, (request) => {
     const node = open.find((one) => one.node_id === request.to);
     const skip = (vm) => isOn(node)(vm) && `Already on ${node.name}`;
-    runOnEach(title, vms, (vm) => post(path`/vms/${vm.id}/migrate`, request), { atOnce: COPIES_AT_ONCE, skip });
+    return runOnEach(title, vms, (vm) => prepare("POST", path`/vms/${vm.id}/migrate`, request), { atOnce: COPIES_AT_ONCE, skip });
   });
 }
 
@@ -64,7 +64,7 @@ function snapshot(vms) {
   const title = bulkTitle("Snapshot of", vms);
   const fields = [nameField(snapshotName()), checkbox("Include the memory of running VMs", "memory", true)];
   openForm(title, "Take snapshot", fields, (request) =>
-    runOnEach(title, vms, (vm) => post(path`/vms/${vm.id}/snapshots`, request), { atOnce: COPIES_AT_ONCE }),
+    runOnEach(title, vms, (vm) => prepare("POST", path`/vms/${vm.id}/snapshots`, request), { atOnce: COPIES_AT_ONCE }),
   );
 }
 
@@ -84,11 +84,11 @@ function tag(vms) {
   ];
   openForm(title, "Save", fields, ({ add, remove }) => {
     if (!add.length && !remove.length) throw new Error("Enter tags to add or to remove.");
-    runOnEach(title, vms, async (vm) => {
+    return runOnEach(title, vms, async (vm) => {
       // The request replaces all tags, and the list may be old.
       const { tags: before = [] } = await get(path`/vms/${vm.id}`);
       const tags = [...new Set([...before.filter((one) => !remove.includes(one)), ...add])];
-      return tags.join() !== before.join() && call("PATCH", path`/vms/${vm.id}`, { tags });
+      return tags.join() !== before.join() && prepare("PATCH", path`/vms/${vm.id}`, { tags });
     });
   });
 }
@@ -102,7 +102,7 @@ function changeSettings(vms) {
   ];
   openForm(title, "Save", fields, (request) => {
     if (!Object.keys(request).length) throw new Error("Choose a setting to change.");
-    runOnEach(title, vms, (vm) => call("PATCH", path`/vms/${vm.id}`, request));
+    return runOnEach(title, vms, (vm) => prepare("PATCH", path`/vms/${vm.id}`, request));
   });
 }
 
@@ -120,7 +120,7 @@ export function bulkActions(vms) {
     "div",
     attributes,
     h("span", {}, `${vms.length} selected`),
-    actionButton("Start", () => start(vms)),
+    actionButton("Start", () => runRequest(() => start(vms))),
     actionButton("Stop", () => stop(vms)),
     actionButton("Restart", () => restart(vms)),
     actionButton("Migrate", () => openOnce(() => migrate(vms))),

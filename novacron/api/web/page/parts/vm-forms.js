@@ -1,12 +1,12 @@
 // Dialogs that create, edit, clone, migrate, stop and restart a VM.
 
-import { call, get, getOptional, nodePrefix, path, post, user } from "./api.js";
+import { call, get, getOptional, nodePrefix, path, post, prepare, user } from "./api.js";
 import { nodeChoices } from "./cluster.js";
 import { passwordFields, withPasswordInUserData } from "./console-password.js";
 import { h, update } from "./dom.js";
 import { failoverVerdict, nodeLossField, replicationField, withPageRemedy } from "./failover.js";
 import { bytes, duration, exactSize, isCrash, parseList, sortByName } from "./format.js";
-import { checkbox, field, nameField, openForm, pair, readFormValues, select, sizeField, tagsField } from "./forms.js";
+import { checkbox, confirmChange, field, nameField, openForm, pair, readFormValues, select, sizeField, tagsField } from "./forms.js";
 import { describeSize, newHardwareFields, osField } from "./hardware-forms.js";
 import { withCommands } from "./manual.js";
 import { addressField, networkChoices } from "./network-forms.js";
@@ -392,16 +392,17 @@ export const forceCheckbox = () => checkbox("Force: skip the guest shutdown and 
 
 const POWER_REQUESTS = {
   Start: (vm) => post(path`/vms/${vm.id}/start`),
-  Stop: (vm, body) => post(path`/vms/${vm.id}/stop`, body),
-  Restart: (vm, body) => post(path`/vms/${vm.id}/restart`, body),
   Pause: (vm) => post(path`/vms/${vm.id}/pause`),
   Resume: (vm) => post(path`/vms/${vm.id}/resume`),
+};
+const SHUTDOWNS = {
+  Stop: (vm, body) => prepare("POST", path`/vms/${vm.id}/stop`, body),
+  Restart: (vm, body) => prepare("POST", path`/vms/${vm.id}/restart`, body),
 };
 
 /** Render a Start, Stop, Restart, Pause or Resume button. */
 export function powerButton(vm, verb, className) {
   const title = `${verb} ${vm.name}`;
-  const send = (body) => POWER_REQUESTS[verb](vm, body);
-  const ends = verb === "Stop" || verb === "Restart";
-  return actionButton(verb, () => (ends ? openForm(title, verb, forceCheckbox(), send) : runRequest(send, title)), className);
+  const ask = () => confirmChange(title, verb, forceCheckbox(), (body) => SHUTDOWNS[verb](vm, body), { className: "primary" });
+  return actionButton(verb, verb in SHUTDOWNS ? ask : () => runRequest(() => POWER_REQUESTS[verb](vm), title), className);
 }

@@ -1,9 +1,9 @@
 // The Network tab of a VM: its NICs and its firewall.
 
-import { call, get, path, post } from "./api.js";
+import { call, get, path, post, prepare } from "./api.js";
 import { h } from "./dom.js";
 import { bitRate, parseBitRate, parseList } from "./format.js";
-import { checkbox, confirm, field, openForm, openOnce, pair, select } from "./forms.js";
+import { checkbox, confirmChange, field, openForm, openOnce, pair, select } from "./forms.js";
 import { automatic, MODELS } from "./hardware-forms.js";
 import { addressField, networkChoices } from "./network-forms.js";
 import { allows, isMember, shortName } from "./projects.js";
@@ -60,8 +60,8 @@ function nicTable(vm) {
       call("PATCH", path`/vms/${vm.id}/nics/${nic.mac}`, { limit_bits_per_second: 0, ...request }),
     );
   const remove = (nic) =>
-    confirm(`Remove NIC ${nic.mac}`, "Remove", `${vm.name} will lose its connections and addresses on ${nicNetwork(nic)}.`, () =>
-      call("DELETE", path`/vms/${vm.id}/nics/${nic.mac}`),
+    confirmChange(`Remove NIC ${nic.mac}`, "Remove", `${vm.name} will lose its connections and addresses on ${nicNetwork(nic)}.`, () =>
+      prepare("DELETE", path`/vms/${vm.id}/nics/${nic.mac}`),
     );
   const remark = (nic) =>
     nic.network ? !nic.anti_spoofing && "No anti-spoofing" : nic.kind === "user" && nic.host_loopback !== false && "Reaches the host's loopback";
@@ -85,7 +85,6 @@ function details({ peer, addresses, reason }) {
 
 function firewallSection(vm, firewall) {
   const rules = firewall.effective ?? firewall.rules;
-  const change = (request) => call("PATCH", path`/vms/${vm.id}/firewall`, request);
   const addRule = () =>
     openForm(
       "Add rule",
@@ -104,13 +103,13 @@ function firewallSection(vm, firewall) {
       "Edit policy",
       "Save",
       pair(select("Inbound", "inbound", POLICIES, firewall.inbound), select("Outbound", "outbound", POLICIES, firewall.outbound)),
-      change,
+      (request) => call("PATCH", path`/vms/${vm.id}/firewall`, request),
     );
   const reset = () =>
-    confirm("Reset firewall", "Reset", "All rules will be removed, and all traffic allowed.", () => change({ reset: true }));
+    confirmChange("Reset firewall", "Reset", "All rules will be removed, and all traffic allowed.", () => prepare("PATCH", path`/vms/${vm.id}/firewall`, { reset: true }));
   const remove = (rule) =>
-    confirm(`Remove rule ${rule.number}`, "Remove", `${rule.action} ${rule.traffic} ${rule.direction === "in" ? "from" : "to"} ${rule.peer ?? "any"}`, () =>
-      call("DELETE", path`/vms/${vm.id}/firewall/rules/${rule.number}`),
+    confirmChange(`Remove rule ${rule.number}`, "Remove", `${rule.action} ${rule.traffic} ${rule.direction === "in" ? "from" : "to"} ${rule.peer ?? "any"}`, () =>
+      prepare("DELETE", path`/vms/${vm.id}/firewall/rules/${rule.number}`),
     );
   const columns = [
     { title: "Rule", value: (rule) => rule.number ?? "Implied" },

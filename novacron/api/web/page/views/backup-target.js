@@ -4,11 +4,11 @@ import { get, path, post } from "../parts/api.js";
 import { BACKUP_COLUMNS, detachBackup, fullField, vmField } from "../parts/backup-forms.js";
 import { poolField } from "../parts/backup-restore-forms.js";
 import { h } from "../parts/dom.js";
-import { dateTime } from "../parts/format.js";
-import { checkbox, field, openForm, showResult } from "../parts/forms.js";
+import { count, dateTime, someOf } from "../parts/format.js";
+import { checkbox, field, openForm, openOnce, select, showResult } from "../parts/forms.js";
 import { adminButton, clusterButton } from "../parts/network-forms.js";
-import { waitForTask } from "../parts/notices.js";
-import { shortName } from "../parts/projects.js";
+import { openNotification, waitForTask } from "../parts/notices.js";
+import { loadProjects, projectOf, qualifiedName, shortName } from "../parts/projects.js";
 import { Listing } from "../parts/table.js";
 import { actionButton, heading, note } from "../parts/widgets.js";
 
@@ -58,6 +58,27 @@ function restoreAll(target) {
   openForm(`Restore all from ${target}`, "Restore", fields, (request) => post(path`/backup-targets/${target}/restore-all`, request));
 }
 
+/** Open the dialog that gives some of the `unowned` backups to a project. */
+async function give(target, unowned, onGiven) {
+  const projects = (await loadProjects()).map(({ name }) => [name, name]);
+  const grouped = (keyOf) => [...Map.groupBy(unowned, keyOf)].sort(([a], [b]) => a.localeCompare(b));
+  const selections = [
+    ...grouped((one) => one.vm).map(([vm, some]) => [{ source: qualifiedName(vm) }, `Of VM ${vm}`, some]),
+    ...grouped((one) => projectOf(one.vm)).map(([made_in, some]) => [{ made_in }, `All made in project ${made_in}`, some]),
+  ];
+  const fields = [
+    h("p", {}, "These backups are in no project, so they belong to the administrators. The members of the project that gets them can restore them, and so read all their data."),
+    select("Backups", "selection", selections.map(([, text, some], at) => [String(at), `${text} (${count(some.length, "backup")})`])),
+    select("To project", "to", [["", "Choose a project"], ...projects], "", { required: true }),
+  ];
+  const title = "Give backups to a project";
+  openForm(title, "Give", fields, async ({ selection, to }) => {
+    const given = await post(path`/backup-targets/${target}/give`, { ...selections[selection][0], to });
+    onGiven();
+    openNotification(title)("done", note(`Project ${given.project} now has ${count(given.backups, "backup")} of ${someOf(given.vms)}.`));
+  });
+}
+
 const COLUMNS = [
   { title: "VM", value: (one) => one.vm, cell: (one) => [shortName(one.vm), note(one.id.slice(0, 8)), note(one.namesake && "Another VM of this name"), note(one.project === null && "In no project")] },
   ...BACKUP_COLUMNS,
@@ -66,15 +87,22 @@ const COLUMNS = [
 export default (target) => {
   const listing = new Listing("backups", COLUMNS, "VM");
   let last = {};
+  let changes = 0;
 
-  // Each listing runs restic, so it is repeated only when it is old or a backup's task has ended.
+  // Each listing runs restic, so it is repeated only when it is old or something has changed the backups.
   async function load() {
     const { tasks, elsewhere } = await get("/cluster/tasks?state=ended");
     const ended = Math.max(0, ...[...tasks, ...elsewhere].filter((one) => one.kind.startsWith("backup.")).map((one) => one.finished_at));
-    if (ended !== last.ended || Date.now() > last.at + MAX_LISTING_AGE_MS) {
-      last = { ...(await get(path`/backup-targets/${target}/backups`)), ended, at: Date.now() };
+    const cause = `${ended} ${changes}`;
+    if (cause !== last.cause || Date.now() > last.at + MAX_LISTING_AGE_MS) {
+      last = { ...(await get(path`/backup-targets/${target}/backups`)), cause, at: Date.now() };
     }
     return last.backups.toReversed();
+  }
+
+  function giveButton(backups) {
+    const unowned = backups.filter((one) => one.project === null);
+    return unowned.length > 0 && adminButton("Give to a project", () => openOnce(() => give(target, unowned, () => (changes += 1))));
   }
 
   return {
@@ -87,6 +115,7 @@ export default (target) => {
         actionButton("Detach from a VM", () => detachBackup()),
         clusterButton("Verify all", () => verifyAll(target)),
         adminButton("Restore all", () => restoreAll(target)),
+        giveButton(backups),
         adminButton("Prune", () => prune(target)),
         adminButton("Unlock", () => unlock(target)),
       ),

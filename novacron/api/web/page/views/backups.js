@@ -1,13 +1,13 @@
 // Whether every VM is backed up, and the backup targets and schedules.
 
-import { call, get, path, post, user } from "../parts/api.js";
+import { get, path, post, prepare, user } from "../parts/api.js";
 import { restoreDeleted } from "../parts/backup-restore-forms.js";
 import { createSchedule, RETENTION_RULES, scheduleButtons, scheduleName } from "../parts/backup-schedule-forms.js";
 import { BackupStatus, lastGoodBackup, lastVerification, scheduleNames } from "../parts/backup-status.js";
 import { clusterHeading } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
 import { bytes, dateTime, MAX_NAMED } from "../parts/format.js";
-import { confirm, field, nameField, openForm, pair } from "../parts/forms.js";
+import { confirmChange, field, nameField, openForm, pair } from "../parts/forms.js";
 import { adminButton } from "../parts/network-forms.js";
 import { withTrial } from "../parts/notices.js";
 import { isMember, shortName } from "../parts/projects.js";
@@ -37,8 +37,8 @@ function addTarget() {
 }
 
 const removeTarget = ({ name }) =>
-  confirm(`Remove ${name}`, "Remove", "The cluster forgets its password. The backups stay in the repository.", () =>
-    call("DELETE", path`/backup-targets/${name}`),
+  confirmChange(`Remove ${name}`, "Remove", "The cluster forgets its password. The backups stay in the repository.", () =>
+    prepare("DELETE", path`/backup-targets/${name}`),
   );
 
 const retention = (one) => RETENTION_RULES.filter((rule) => one.may_delete !== false && one[`keep_${rule}`]).map((rule) => `${one[`keep_${rule}`]} ${rule}`);

@@ -1,11 +1,11 @@
 // A node's storage pools and the replicas stored in them.
 
-import { call, get, path, post } from "../parts/api.js";
+import { get, path, post, prepare } from "../parts/api.js";
 import { poolUsageBar } from "../parts/capacity.js";
 import { perNodeView } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
 import { bytes, dateTime, ORDER, sortByName } from "../parts/format.js";
-import { confirm, nameField, openForm } from "../parts/forms.js";
+import { confirmChange, nameField, openForm } from "../parts/forms.js";
 import { adminButton, clusterButton } from "../parts/network-forms.js";
 import { acceptPool, addCephPool, addLvmPool, addSharedDirectory, giveUpPool, growPool, isCeph, isLvm, removePool } from "../parts/pool-forms.js";
 import { isMember, operatesCluster, shortName, typedName } from "../parts/projects.js";
@@ -43,8 +43,8 @@ function replicaColumns(node) {
     openForm(`Clone the replica of ${replica.name}`, "Clone", nameField(`${typedName(replica.name)}-2`), (request) =>
       post(node.prefix + path`/replicas/${replica.id}/clone`, request),
     );
-  const loss = "The VM cannot fail over from a replica until it is replicated again. If the VM's node is lost, this is the only copy.";
-  const remove = (replica) => confirm(`Delete the replica of ${replica.name}`, "Delete", loss, () => call("DELETE", node.prefix + path`/replicas/${replica.id}`));
+  const loss = "If the VM's node is lost, this is the only copy.";
+  const remove = (replica) => confirmChange(`Delete the replica of ${replica.name}`, "Delete", loss, () => prepare("DELETE", node.prefix + path`/replicas/${replica.id}`));
   return [
     { title: "VM", value: (replica) => shortName(replica.name) },
     { title: "Source node", value: (replica) => replica.source },

@@ -95,7 +95,7 @@ const section = (title, content) => h("section", { class: "view", key: title }, 
 export default () => ({
   title: "Quorum",
   pace: ([, , listed]) => paceFor(listed),
-  load: () => Promise.all(["/cluster", "/cluster/forecast", "/cluster/vms"].map(getOptional)),
+  load: () => Promise.all([getOptional("/cluster"), getOptional("/cluster/forecast"), getOptional("/cluster/vms")]),
   render([state, forecast, { vms = [], elsewhere = [], error }]) {
     const all = sortByName([...vms, ...elsewhere]);
     const waiting = all.filter((vm) => vm.stranded);

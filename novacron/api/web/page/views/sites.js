@@ -53,7 +53,7 @@ const protectionColumns = (status) => [
   { title: "Rounds", cell: (one) => [`Every ${duration(one.every_seconds)}`, note(`Keeps: ${formatKeep(one)}`)] },
   { title: "Limit", minor: true, cell: (one) => (one.limit_bits_per_second ? bitRate(one.limit_bits_per_second) : "None") },
   { title: "Keeps up", cell: keepsUp },
-  ...forAdmins({ end: true, cell: (one) => [adminButton("Edit", () => editProtection(status, one)), adminButton("Remove", () => openOnce(() => removeProtection(one)))] }),
+  ...forAdmins({ end: true, cell: (one) => [adminButton("Edit", () => editProtection(status, one)), adminButton("Remove", () => removeProtection(one))] }),
 ];
 
 // A VM has a row for each site.

@@ -1,10 +1,10 @@
 // The trash of all nodes: deleted VMs, and what restores, rollbacks, fail-overs and removals have displaced.
 
-import { call, get, path, post } from "../parts/api.js";
+import { get, path, prepare } from "../parts/api.js";
 import { clusterHeading, missingNodeWarnings, NODE_COLUMN } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
 import { bytes, count, dateTime, someOf } from "../parts/format.js";
-import { confirm, field, openForm } from "../parts/forms.js";
+import { confirmChange, field } from "../parts/forms.js";
 import { shortName } from "../parts/projects.js";
 import { Listing } from "../parts/table.js";
 import { actionButton, note } from "../parts/widgets.js";
@@ -48,11 +48,11 @@ function nameFieldFor({ kind, reason, vm }) {
 
 function restore(entry) {
   const fields = [h("p", {}, `${contents(entry)}, in the trash since ${dateTime(entry.created_at)}. ${EFFECTS[entry.kind]}`), nameFieldFor(entry)];
-  openForm(title("Restore", entry), "Restore", fields, (request) => post(path`/trash/${entry.id}/restore`, request));
+  confirmChange(title("Restore", entry), "Restore", fields, (request) => prepare("POST", path`/trash/${entry.id}/restore`, request), { className: "primary" });
 }
 
 const purge = (entry) =>
-  confirm(title("Purge", entry), "Purge", `This is deleted permanently: ${contents(entry)}.`, () => call("DELETE", path`/trash/${entry.id}`));
+  confirmChange(title("Purge", entry), "Purge", `This is deleted permanently: ${contents(entry)}.`, () => prepare("DELETE", path`/trash/${entry.id}`));
 
 const COLUMNS = [
   { title: "VM", value: owner },

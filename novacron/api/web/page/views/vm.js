@@ -1,6 +1,6 @@
 // Detail view of a VM on any node.
 
-import { call, get, getOptional, path, post, user } from "../parts/api.js";
+import { call, get, getOptional, path, post, prepare, user } from "../parts/api.js";
 import { BackupStatus, backupsTab } from "../parts/backup-status.js";
 import "../parts/consoles.js";
 import { addDisk, formatLimits, limitDisk, moveDisk } from "../parts/disk-forms.js";
@@ -8,11 +8,11 @@ import { h } from "../parts/dom.js";
 import { exportVm } from "../parts/export.js";
 import { editFailover, failoverFacts, recoverButton, releaseNameButton } from "../parts/failover.js";
 import { bytes, dateTime, duration, exactSize } from "../parts/format.js";
-import { checkbox, confirm, nameField, openForm, openOnce, showResult, sizeField } from "../parts/forms.js";
+import { checkbox, confirmChange, nameField, openForm, openOnce, showResult, sizeField } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
 import { changeFirmware, changeIso, editHardware, freeDrive, hardwareFacts, insertIso } from "../parts/hardware-forms.js";
 import { runRequest } from "../parts/notices.js";
-import { chooseProject, DEFAULT_PROJECT, isMember, qualifiedName, shortName } from "../parts/projects.js";
+import { chooseProject, DEFAULT_PROJECT, qualifiedName, shortName } from "../parts/projects.js";
 import { VmCopies } from "../parts/site-status.js";
 import { importProgress } from "../parts/source-import.js";
 import { spaceText, spaceWarning } from "../parts/space-costs.js";
@@ -20,6 +20,7 @@ import { deleteButton } from "../parts/vm-deletion.js";
 import { cloneVm, editVm, formatPorts, migrateVm, powerButton, shownVm, stateBadge } from "../parts/vm-forms.js";
 import { hasFirewall, networkTab, nicNetwork } from "../parts/vm-network.js";
 import { placementFacts } from "../parts/vm-policies.js";
+import { brokenPromiseWarnings, promisesCard } from "../parts/vm-promises.js";
 import { table } from "../parts/table.js";
 import { actionButton, card, empty, errorBanner, facts, grid, heading, note, row, warning } from "../parts/widgets.js";
 
@@ -53,14 +54,15 @@ function storageFacts(vm) {
   };
 }
 
-const summaryTab = (vm, { usage, forecast, copies }) => [
+const summaryTab = (vm, { usage, copies }) => [
+  promisesCard(vm),
   grid(
     card(
       "VM",
       facts({
         Description: vm.description && h("span", { class: "lines" }, vm.description),
         Tags: vm.tags?.join(", "),
-        Protection: vm.protect && "The VM and its disks cannot be deleted",
+        Protection: vm.protect && !vm.promises && "The VM and its disks cannot be deleted",
         "Created by apply file": vm.managed_by,
         Project: vm.project !== DEFAULT_PROJECT && vm.project,
         Node: vm.node,
@@ -83,7 +85,7 @@ const summaryTab = (vm, { usage, forecast, copies }) => [
         "Published ports": formatPorts(vm),
       }),
     ),
-    card("Fail-over and replication", failoverFacts(vm, forecast.nodes)),
+    card("Fail-over and replication", failoverFacts(vm)),
     card("Start and placement", placementFacts(vm)),
     copies.render(vm),
   ),
@@ -135,12 +137,12 @@ function snapshotsTab(vm) {
     const effect = h("p", { role: "status" }, trashed);
     const discard = checkbox("Discard the present state, without the trash", "discard");
     discard.onchange = ({ target }) => (effect.textContent = target.checked ? discarded : trashed);
-    const send = (choice) => post(choice.discard ? path`/vms/${vm.id}/revert` : path`/vms/${vm.id}/restore`, { snapshot: name });
-    openForm(`Restore ${name}`, "Restore", [effect, discard], send, "danger");
+    const changeOf = (choice) => prepare("POST", choice.discard ? path`/vms/${vm.id}/revert` : path`/vms/${vm.id}/restore`, { snapshot: name });
+    confirmChange(`Restore ${name}`, "Restore", [effect, discard], changeOf);
   }
   const remove = ({ name }) =>
-    confirm(`Delete ${name}`, "Delete", "The snapshot will be permanently deleted. The VM is not affected.", () =>
-      call("DELETE", path`/vms/${vm.id}/snapshots/${name}`),
+    confirmChange(`Delete ${name}`, "Delete", "The snapshot will be permanently deleted. The VM is not affected.", () =>
+      prepare("DELETE", path`/vms/${vm.id}/snapshots/${name}`),
     );
   const columns = [
     { title: "Name", cell: (one) => [one.name, note(one.current && "Current snapshot")] },
@@ -167,8 +169,8 @@ function disksTab(vm) {
   const grow = (disk) =>
     openForm(`Grow ${disk.name}`, "Grow", sized(exactSize(disk.size_bytes)), (request) => call("PATCH", path`/vms/${vm.id}/disks/${disk.name}`, request));
   const remove = (disk) =>
-    confirm(`Delete ${disk.name}`, "Delete", `The disk moves to the trash, and its data is lost when the entry expires.${spaceText([disk], (amount) => ` Until then, it keeps ${amount}.`)}`, () =>
-      call("DELETE", path`/vms/${vm.id}/disks/${disk.name}`),
+    confirmChange(`Delete ${disk.name}`, "Delete", `The disk moves to the trash, and its data is lost when the entry expires.${spaceText([disk], (amount) => ` Until then, it keeps ${amount}.`)}`, () =>
+      prepare("DELETE", path`/vms/${vm.id}/disks/${disk.name}`),
     );
   const columns = [
     { title: "Name", cell: (disk) => [disk.name, note(formatLimits(disk) && `Limit: ${formatLimits(disk)}`)] },
@@ -222,19 +224,18 @@ export default (id, requestedTab) => {
       // A link may lead into another project, where the user's role and the meaning of names differ.
       if (user.project && vm.project !== user.project && location.hash === address) chooseProject(vm.project);
       this.title = vm.name;
-      const failsOver = tab === "Summary" && vm.on_node_loss === "restart";
-      const forecast = failsOver && !isMember() ? await getOptional("/cluster/forecast") : {};
       const firewall = tab === "Network" && hasFirewall(vm) && (await getOptional(path`/vms/${vm.id}/firewall`));
       const log = tab === "Log" && user.role !== "viewer" && !vm.stranded && (await getOptional(path`/vms/${vm.id}/log`));
       if (tab === "Backups") await (backups ??= new BackupStatus(vm.id)).poll(vm.tags);
       if (tab === "Summary") copies.poll();
-      return { vm, usage, forecast, firewall, log, backups, copies };
+      return { vm, usage, firewall, log, backups, copies };
     },
     render: ({ vm, ...details }) => [
       heading([vm.name, stateBadge(vm), note(`on ${vm.node}`)], vmActions(vm)),
       [
         vm.why,
-        vm.exposed && !vm.stranded && `The VM cannot fail over now: ${vm.exposed}`,
+        // A node of release 290191266 reports no promises.
+        vm.exposed && !vm.promises && !vm.stranded && `The VM cannot fail over now: ${vm.exposed}`,
         vm.pending_rollback,
         vm.cpu_warning,
         vm.secure_boot_warning,
@@ -244,7 +245,7 @@ export default (id, requestedTab) => {
       ].map(
         (text) => text && warning(text),
       ),
-      tab === "Summary" && importProgress(vm),
+      tab === "Summary" ? importProgress(vm) : brokenPromiseWarnings(vm),
       h("nav", { class: "tabs", "aria-label": "VM" }, offeredTabs().map(tabLink)),
       // Its backups can be restored elsewhere; all else needs its node.
       vm.stranded && tab !== "Backups" ? h("div", { class: "view unreachable" }, TABS[tab](vm, details)) : TABS[tab](vm, details),
