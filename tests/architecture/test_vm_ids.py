@@ -43,6 +43,7 @@ CASTS = {
     "index": {"values['vm-id']"},
     "live_restores": {"restored.holds[0]"},
     "own": {"held"},
+    "promises": {"ancestor"},
     "reception": {"data.decode('ascii', 'replace')"},
     "restore_plan": {"id"},
     "shared_volumes": {"task.task.holds[0]"},

@@ -62,7 +62,8 @@ class BackupPromises:
         vm, records = placed.spec, scene.view(LAST_BACKUPS)
         if own := last_backups.find(records, target, vm.id, self._library.status(vm.id)):
             return vm.id, own
-        for id in map(VmId, sorted(vm.ancestors, key=vm.ancestors.__getitem__, reverse=True)):
+        for ancestor in sorted(vm.ancestors, key=vm.ancestors.__getitem__, reverse=True):
+            id = VmId(ancestor)
             last = last_backups.find(records, target, id, self._library.status(id))
             if last is None or scene.vm(id) is not None:
                 continue

@@ -36,7 +36,6 @@ from novacron.security.access.scope import ProjectScope
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Resource, Traits
-from novacron.units import VmId
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.location import Location
 from novacron.vm.errors import (
@@ -158,24 +157,18 @@ class BackupTargets:
 
     async def plan_remove(self, name: str) -> Change:
         name = (await self._library.find_target(name)).name
+        records = self._library.cluster.view(LAST_BACKUPS)
         return Change(
             records=[RecordChange(TARGETS.name, name, None)],
             concerns=[
                 id
                 for id, vm in self._library.census().vms.items()
-                if any(self._is_recorded(name, one) for one in (id, *vm.ancestors))
+                if name in self._library.status(id).latest
+                or any(last_backups.key_of(name, one) in records for one in (id, *vm.ancestors))
             ],
             components=["backups"],
             check=partial(self._check_unused, name),
         )
-
-    def _is_recorded(self, target: str, vm_id: str) -> bool:
-        """Return whether a node has recorded a backup of the VM in *target*."""
-        records, status = (
-            self._library.cluster.view(LAST_BACKUPS),
-            self._library.status(VmId(vm_id)),
-        )
-        return target in status.latest or last_backups.key_of(target, vm_id) in records
 
     async def _check_unused(self, name: str) -> None:
         collections = await self._library.cluster.start()

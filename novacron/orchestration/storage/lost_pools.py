@@ -12,6 +12,7 @@ import json
 import logging
 from collections.abc import Iterable, Iterator
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -22,7 +23,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest
 from novacron.orchestration.host.promises import Change, Ending
-from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.nodes.vm_catalog.records import VMS, VmRecord
 from novacron.orchestration.storage.pool_losses import (
     Loss,
     find_losses,
@@ -33,7 +34,6 @@ from novacron.orchestration.storage.pool_losses import (
 from novacron.orchestration.storage.requests import GiveUpPool
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_entry
 from novacron.pacing import clock
-from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.given_up import find_former_directory
@@ -103,24 +103,26 @@ class LostPools:
         self._check_no_vm_runs(name)
         return others
 
-    def plan_give_up(self, name: str) -> Change:
-        change = self._change_without(name, self._inventory.vms.values())
+    async def plan_give_up(self, name: str) -> Change:
+        change = await self._change_without(name, [*self._inventory.vms.values()])
         return change._replace(check=partial(self._check_give_up, name))
 
-    def plan_removal(self, name: str) -> Change:
+    async def plan_removal(self, name: str) -> Change:
         """Return what the VMs of all nodes lose if the pool is removed although it is in use."""
         local, records = self._inventory.vms, self._context.cluster.view(VMS)
-        others = (one for id, one in records.items() if name in one.pool_ids and id not in local)
-        return self._change_without(name, [*local.values(), *(one.vm() for one in others)])
+        others = [one for id, one in records.items() if name in one.pool_ids and id not in local]
+        return await self._change_without(name, chain([*local.values()], map(VmRecord.vm, others)))
 
-    def _change_without(self, name: str, vms: Iterable[Vm]) -> Change:
+    async def _change_without(self, name: str, vms: Iterable[Vm]) -> Change:
         """Nothing is deleted, so a VM has its data again if the pool returns."""
-        endings = [
-            ending
-            for vm in vms
-            for ending in _endings(vm, losses_of_vm(vm, self._inventory.images), name)
-        ]
-        concerns = dict.fromkeys(VmId(one.vm_id) for one in endings)
+        endings: list[Ending] = []
+        concerns = []
+        for vm in vms:
+            # A pool may hold thousands of VMs, and the node must go on renewing its lease.
+            await trio.lowlevel.checkpoint()
+            if found := [*_endings(vm, losses_of_vm(vm, self._inventory.images), name)]:
+                endings += found
+                concerns.append(vm.id)
         return Change(removed_pools=[name], concerns=concerns, endings=endings)
 
     def _check_known(self, name: str) -> None:

@@ -1,6 +1,7 @@
 """What schedules and backups promise a VM, by the records of two nodes with real restic."""
 
 import pytest
+import trio.testing
 
 from novacron.orchestration.backups.records import LAST_BACKUPS, STATUS
 from novacron.orchestration.backups.requests import (
@@ -157,5 +158,6 @@ async def test_the_removal_of_a_pool_names_the_vms_of_all_nodes_that_use_it(a, b
     await create(a, "db", start=False, pool="team")
     await create(b, "web", start=False)
     await faults(b, vm_named(a.inventory, "db"))
-    change = b.lost_pools.plan_removal("team")
+    with trio.testing.assert_checkpoints():
+        change = await b.lost_pools.plan_removal("team")
     assert [(one.vm, one.kind) for one in change.endings] == [("db", "disk"), ("db", "vm")]

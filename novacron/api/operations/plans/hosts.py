@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 class Changes(Group):
     async def pool_remove(self, caller: Caller, request: RemovePool) -> Change:
         storage, ceph, name = await self._use(Storage), (await self._use(Ceph)).pools, request.pool
-        change = storage.lost_pools.plan_removal(name)
+        change = await storage.lost_pools.plan_removal(name)
         if storage.shared_pools.has(name):
             check_empty = storage.shared_pools.check_empty
         elif not ceph.has(name) and (lvm := (await self._use(Lvm)).pools).has(name):
@@ -36,7 +36,7 @@ class Changes(Group):
         return change if request.force else change._replace(check=partial(check_empty, name))
 
     async def pool_give_up(self, caller: Caller, request: GiveUpPool) -> Change:
-        return (await self._use(Storage)).lost_pools.plan_give_up(request.pool)
+        return await (await self._use(Storage)).lost_pools.plan_give_up(request.pool)
 
     async def replica_delete(self, caller: Caller, request: OfReplica) -> Change:
         replicas = (await self._use(VmReplication)).replicas
