@@ -70,14 +70,25 @@ class KeyRecord(Stored):
         return self.model_copy(update={"facts": self.facts | noted})
 
     def done_with(self, response: Mapping[str, object], *, is_secret: bool) -> KeyRecord:
-        packed = "" if is_secret else b64encode(zlib.compress(encode(response))).decode()
-        stored = packed if len(packed) <= MAX_RESPONSE_BYTES else ""
+        stored = "" if is_secret else _packed(response)
         record = self.with_facts({"id": response["id"]}) if "id" in response else self
         return record.model_copy(update={"state": "done", "response": stored})
 
     def stored_response(self) -> dict[str, Any]:
         found: dict[str, Any] = json.loads(zlib.decompress(b64decode(self.response)))
         return found
+
+
+def _packed(response: Mapping[str, Any]) -> str:
+    """Return "" if it is too large. A plan gives up its mildest effects first, and counts them."""
+    while len(packed := b64encode(zlib.compress(encode(response))).decode()) > MAX_RESPONSE_BYTES:
+        plan = response.get("plan")
+        if not (isinstance(plan, Mapping) and (effects := plan.get("effects"))):
+            return ""
+        kept = effects[: len(effects) // 2]
+        omitted = plan["omitted"] + len(effects) - len(kept)
+        response = {**response, "plan": {**plan, "effects": kept, "omitted": omitted}}
+    return packed
 
 
 def live_record(value: bytes, now: float) -> KeyRecord | None:

@@ -133,3 +133,15 @@ def test_an_old_task_that_awaits_its_rollback_does_not_vouch_for_the_history() -
     for unfinished, state in ([], "unchanged"), ([stuck], "unknown"):
         tasks.unfinished.return_value = unfinished
         assert Inquiry(services, Attempts("a")).report(query).state == state
+
+
+def test_a_long_plan_is_shortened_so_that_its_response_is_stored() -> None:
+    effects = [{"vm_id": new_id(), "outcome": "ends"} for _ in range(1000)]
+    response = {"deleted": "nightly", "plan": {"effects": effects, "omitted": 7}}
+    claim = KeyRecord(attempt="1", node="a", expires_at=0, owner="", request="", rights="")
+    stored = claim.done_with(response, is_secret=False).stored_response()
+    kept = stored["plan"]["effects"]
+    assert kept
+    assert stored == {**response, "plan": {"effects": kept, "omitted": 1007 - len(kept)}}
+    assert kept == effects[: len(kept)]
+    assert len(response["plan"]["effects"]) == 1000
