@@ -122,7 +122,7 @@ class ScheduleStore:
 
         def changed(old: Schedule | None) -> Schedule | None:
             if old is None:
-                raise _not_found(name)
+                raise not_found(name)
             conditions.check("backup schedule", old)
             return change(old)
 
@@ -144,7 +144,7 @@ class ScheduleStore:
             return own
         if members:
             await self._refuse_administrators(name, what, of_cluster=True)
-        raise _not_found(name)
+        raise not_found(name)
 
     async def _project(self, name: str) -> Project | None:
         return or_default(name, (await self._collections.read(PROJECTS, name))[0])
@@ -173,7 +173,7 @@ def _concerns(schedule: Schedule, project: str) -> bool:
     )
 
 
-def _not_found(name: str) -> VmNotFoundError:
+def not_found(name: str) -> VmNotFoundError:
     return VmNotFoundError(
         f"backup schedule {name} does not exist",
         remedy="see `novacron backup schedule`",

@@ -13,7 +13,7 @@ from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import MEMBER_SCHEDULES, Schedule, may_cover
 from novacron.orchestration.backups.requests import SetBackupSchedule
 from novacron.orchestration.backups.schedule_index import collection_of
-from novacron.orchestration.backups.schedule_store import ScheduleStore
+from novacron.orchestration.backups.schedule_store import ScheduleStore, not_found
 from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.frame.records.projects import DELETE_BACKUPS
 from novacron.orchestration.host.inventory import Inventory
@@ -95,7 +95,7 @@ class BackupSchedules:
             by_members=request.by_members,
             **request.model_dump(include=_RETENTION),
         )
-        return await (await self._store(dry_run)).save(new)
+        return await (await self._store(new.name, dry_run)).save(new)
 
     async def set_paused(
         self, name: str, paused: bool, *, by_members: bool = False
@@ -114,7 +114,7 @@ class BackupSchedules:
             resumed_at = clock.wall() if old.paused and not paused else old.resumed_at
             return old.model_copy(update={"paused": paused, "resumed_at": resumed_at})
 
-        store, verb = await self._store(dry_run), "pause" if paused else "resume"
+        store, verb = await self._store(name, dry_run), "pause" if paused else "resume"
         return await store.change(name.lower(), verb, change, members=by_members)
 
     async def delete(self, name: str, *, by_members: bool = False) -> responses.Deleted:
@@ -125,7 +125,7 @@ class BackupSchedules:
         return self._change(await self._delete(name, by_members, dry_run=True), None)
 
     async def _delete(self, name: str, by_members: bool, *, dry_run: bool) -> Schedule:
-        store = await self._store(dry_run)
+        store = await self._store(name, dry_run)
         return await store.change(name.lower(), "delete", lambda _: None, members=by_members)
 
     def _change(self, schedule: Schedule, new: Schedule | None) -> Change:
@@ -143,7 +143,9 @@ class BackupSchedules:
             components=["backups"],
         )
 
-    async def _store(self, dry_run: bool) -> ScheduleStore:
+    async def _store(self, name: str, dry_run: bool) -> ScheduleStore:
+        if dry_run and not self._library.cluster.is_in_cluster:
+            raise not_found(name.lower())  # Looking for it would start the cluster state.
         return ScheduleStore(await self._library.cluster.start(), dry_run=dry_run)
 
     async def _find_vms(self, schedule: str, references: Sequence[str]) -> dict[str, str]:

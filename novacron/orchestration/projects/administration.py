@@ -386,7 +386,8 @@ class ProjectAdministration:
                     why="the user network is a way to the host, not a guest network",
                     remedy="use --allow user-network",
                 )
-            known = {*await (await self._cluster.start()).read_all(NETWORKS)}
+            collections = await self._cluster.load()
+            known = {*await collections.read_all(NETWORKS)} if collections else set()
             known.update(old.networks if old else ())
             changes["networks"] = _existing(names, known, "network", what)
         if request.images:
