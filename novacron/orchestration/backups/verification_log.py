@@ -12,6 +12,7 @@ from novacron.orchestration.backups import findings
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import (
     LAST_BACKUPS,
+    STATUS,
     VERIFICATIONS,
     Finding,
     Outcome,
@@ -134,7 +135,9 @@ class VerificationLog:
             if name not in self._library.targets or (name == target and vm_id not in known):
                 self._own.pop(key, None)
                 cluster.publish(VERIFICATIONS, key, lambda _: None)
-                cluster.publish(LAST_BACKUPS, key, lambda _: None)
+                # The VM's status alone would vouch for a backup in a later target of that name.
+                if vm_id not in cluster.view(STATUS):
+                    cluster.publish(LAST_BACKUPS, key, lambda _: None)
 
 
 def _key(target: Target, vm_id: VmId) -> str:

@@ -3,7 +3,7 @@
 import pytest
 import trio.testing
 
-from novacron.orchestration.backups.records import LAST_BACKUPS, STATUS
+from novacron.orchestration.backups.records import LAST_BACKUPS, STATUS, TARGETS
 from novacron.orchestration.backups.requests import (
     GiveBackups,
     OfBackup,
@@ -74,6 +74,21 @@ async def test_another_node_knows_the_last_backup_until_it_is_deleted(a, b, monk
     assert (await faults(b, db))["schedule"] == "its last backup to vault failed: full"
     await b.backups.schedules.set_paused("nightly", True)
     assert await faults(b, db) == {"schedule": "the schedule is paused"}
+
+
+async def test_a_later_target_of_one_name_has_none_of_the_backups(a, tmp_path):
+    await create(a, "db", start=False)
+    db, library = vm_named(a.inventory, "db"), a.backups.schedules._library
+    await recorded(a, db, (await back_up(a))["backup"]["created_at"])
+    await until(lambda: db.id in library.cluster.view(STATUS), "the VM's status")
+    old, (_, index) = library.targets["vault"], await library.open(None, "vault")
+    await a.backups.targets.remove("vault")
+    a.backups.schedules._log.drop_obsolete("other", index)
+    elsewhere = old.location.model_copy(update={"url": str(tmp_path / "new")})
+    new = old.model_copy(update={"location": elsewhere})
+    await (await library.cluster.start()).update(TARGETS, "vault", lambda _: new)
+    await set_schedule(a, all=True)
+    assert (await faults(a, db))["backup"] == "it has no backup in vault"
 
 
 async def test_a_vm_that_comes_back_has_the_backup_of_its_original_but_a_copy_has_none(a):
