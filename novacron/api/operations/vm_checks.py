@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final
@@ -28,8 +29,11 @@ if TYPE_CHECKING:
     from novacron.orchestration.nodes.neighbours import Neighbour
     from novacron.orchestration.nodes.requests import CheckVms
 
+log = logging.getLogger("novacron.api")
+
 SHOW_SECONDS: Final = hang_timeout(1.5)
 """Just after a boot the features are still loading, and the rest of a VM's details must not wait."""
+RECORDS_SECONDS: Final = hang_timeout(5.0)
 FORECAST_SECONDS: Final = hang_timeout(8.0)
 _HIDDEN_OBSTACLE: Final = "no other node can run the VM; an administrator can see why"
 
@@ -45,6 +49,9 @@ class VmChecker(Group):
                 return await (await self._use(Promises)).reports.of_vm(id)
             except NovaCronError as exc:
                 why = str(exc)
+            except Exception:
+                log.exception("cannot check VM %s", id)
+                why = "an unexpected error; see the node's log"
         return {"promises": [], "unchecked": [f"cannot check the VM: {why}"]}
 
     async def of_cluster(
@@ -52,9 +59,13 @@ class VmChecker(Group):
     ) -> responses.VmChecks:
         promises, scope = await self._use(Promises), caller.scope
         ids = set(request.ids.split(",")) if request.ids else None
+        context = self._orchestration.context
+        if not context.cluster.is_complete:  # As on a node that has just started.
+            with trio.move_on_after(RECORDS_SECONDS):
+                await context.cluster.load()
+                await context.cluster.wait_synchronized()
         listed, neighbours = await self._list_vms(scope.listed if ids is None else scope.usable)
         vms = [vm for vm in listed if ids is None or vm["id"] in ids]
-        context = self._orchestration.context
         nodes = {one.node.name: one.node.id for one in neighbours if one.state == "answers"}
         unchecked = [*filter(None, [promises.checker.why_stale()])]
         # `cluster status` shows the whole forecast, and need not have it made twice.
@@ -65,7 +76,7 @@ class VmChecker(Group):
         losses = None
         if (is_whole or only) and not context.is_standalone:
             losses = await _forecast(simulate_losses, () if is_whole else only, unchecked)
-        forecast = _outcomes(losses or (), for_member=scope.is_member)
+        forecast = _outcomes(losses or (), hides_obstacles=bool(scope.is_member or scope.others))
         by_node: dict[str, list[VmId]] = defaultdict(list)
         for vm in vms:
             by_node["" if vm.get("stranded") else nodes.get(vm["node"], "")].append(vm["id"])
@@ -74,6 +85,11 @@ class VmChecker(Group):
         found |= reported
         unchecked += _missing_nodes(neighbours, failures, None if ids is None else vms)
         checks = [_with_verdict(vm, found[vm["id"]]) for vm in vms]
+        # These would otherwise vanish with the VMs that are left out.
+        hidden = (
+            why for one in checks if request.failing and one["ok"] for why in one["unchecked"]
+        )
+        unchecked += dict.fromkeys(hidden)
         response: responses.VmChecks = {
             "ok": all(one["ok"] for one in checks),
             "vms": [one for one in checks if not (request.failing and one["ok"])],
@@ -89,7 +105,6 @@ class VmChecker(Group):
         if context.is_standalone:
             return [*local.list(projects)], ()
         others = (await self._use(Nodes)).neighbours
-        await context.cluster.load(3.0)
         await others.query_all(vms_only=True)
         neighbours = others.cached(projects)
         try:
@@ -117,12 +132,13 @@ async def _forecast(
 
 
 def _outcomes(
-    losses: Sequence[responses.NodeLoss], *, for_member: bool
+    losses: Sequence[responses.NodeLoss], *, hides_obstacles: bool
 ) -> dict[VmId, FailoverOutcome]:
     """The obstacles may name the hosts' files, and the reasons for their cordons."""
     return {
         vm["id"]: FailoverOutcome(
-            vm["restarts_on"] or "", _HIDDEN_OBSTACLE if for_member and vm["why"] else vm["why"]
+            vm["restarts_on"] or "",
+            _HIDDEN_OBSTACLE if hides_obstacles and vm["why"] else vm["why"],
         )
         for loss in losses
         for vm in loss["vms"]

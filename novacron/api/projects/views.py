@@ -89,7 +89,7 @@ def _vm_checks(response: Json, scope: ProjectScope) -> Json:
         forecast = [
             _only(one, "vms", lambda vm: scope.allows(vm["name"])) for one in shown["forecast"]
         ]
-        shown = {**shown, "forecast": forecast}
+        shown = {**shown, **without_other_projects({"forecast": forecast}, scope)}
     return _without_unchecked_causes(shown, scope)
 
 

@@ -47,13 +47,22 @@ def check_vms(args: argparse.Namespace) -> int:
     client = client_for(args)
     if args.names:
         checks = _fetch_named(client, args.names)
-        checks["vms"] = [vm for vm in checks["vms"] if not (args.failing and vm["ok"])]
+        if args.failing:
+            checks["unchecked"] = _unchecked(checks)
+            checks["vms"] = [vm for vm in checks["vms"] if not vm["ok"]]
     else:
         checks = fetch_checks(client, "failing=true" if args.failing else "")
     print_result(args, checks, lambda: _format_checks(client, checks))
-    unchecked = [*checks["unchecked"], *(why for vm in checks["vms"] for why in vm["unchecked"])]
-    print_warning(args, [f"not checked: {cell(why)}" for why in dict.fromkeys(unchecked)])
-    return exits.OK if checks["ok"] else exits.FAILED
+    unchecked = _unchecked(checks)
+    print_warning(args, [f"not checked: {cell(why)}" for why in unchecked])
+    if not checks["ok"]:
+        return exits.FAILED
+    return exits.DEGRADED if unchecked else exits.OK
+
+
+def _unchecked(checks: responses.VmChecks) -> list[str]:
+    of_vms = (why for vm in checks["vms"] for why in vm["unchecked"])
+    return [*dict.fromkeys([*checks["unchecked"], *of_vms])]
 
 
 def _format_checks(client: NodeClient, checks: responses.VmChecks) -> Iterator[str]:
@@ -71,7 +80,9 @@ def _format_checks(client: NodeClient, checks: responses.VmChecks) -> Iterator[s
                 yield f"  {cell(one['remedy'])}"
     if failing := sum(not vm["ok"] for vm in vms):
         yield f"something that was asked for does not hold for {format_count(failing, 'VM')}"
-    elif vms and not promises and not any(vm["unchecked"] for vm in vms):
+    elif _unchecked(checks):
+        yield "nothing is known to be broken, but not all could be checked"
+    elif vms and not promises:
         yield "nothing was asked for: no fail-over, backup, protection, start order or port"
     else:
         yield "all that was checked holds"
@@ -95,7 +106,7 @@ def promise_fields(vm: responses.Vm) -> dict[str, object]:
 COMMANDS = [
     Command(
         "check - Check that what was asked for VMs holds",
-        "Check fail-over, replicas, backups, copies at other sites, protection from deletion, autostart,\nstart order, affinity and published ports against the facts, on all nodes. What could not be\nchecked is named on standard error, and does not change the exit status.",
+        "Check fail-over, replicas, backups, copies at other sites, protection from deletion, autostart,\nstart order, affinity and published ports against the facts, on all nodes. What could not be\nchecked is named on standard error.",
         {
             "novacron vm check": "all VMs",
             "novacron vm check db web": "",
@@ -104,6 +115,9 @@ COMMANDS = [
         check_vms,
         argument("NAME", "VM names (default: all)", dest="names", nargs="*"),
         flag("--failing", "only the VMs for which something does not hold"),
-        exit_codes={"1": "something that was asked for does not hold"},
+        exit_codes={
+            "1": "something that was asked for does not hold",
+            "3": "nothing is known to be broken, but not all could be checked",
+        },
     )
 ]

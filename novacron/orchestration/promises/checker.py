@@ -80,6 +80,14 @@ class PromiseChecker:
                 unknown[name] = f"cannot check what component {name} promises: {exc}"
         return Checked(parts, unknown)
 
+    @property
+    def lacks_records(self) -> bool:
+        """Whether the cluster's records, such as networks and schedules, would seem not to exist."""
+        return self._cluster.is_starting
+
+    async def wait_for_records(self) -> None:
+        await self._cluster.load()
+
     def why_stale(self) -> str:
         """Return why this node's copy of the cluster's records may be out of date, if it may."""
         service = self._cluster.service

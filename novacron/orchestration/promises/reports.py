@@ -69,6 +69,8 @@ class PromiseReports:
         return await self._report(self._checker.scene(), id)
 
     async def _report(self, scene: Scene, id: VmId) -> responses.VmPromises:
+        if self._checker.lacks_records:
+            return {"promises": [], "unchecked": ["the node has yet to load the cluster's records"]}
         try:
             if (vm := scene.vm(id)) is None:
                 return {"promises": [], "unchecked": ["the cluster state has no record of the VM"]}
@@ -118,6 +120,7 @@ class PromiseReports:
         }
 
     async def _serve(self, node: str, request: PromisesRequest) -> PromisesResponse:
+        await self._checker.wait_for_records()
         forecast = {id: FailoverOutcome(*one) for id, one in request.forecast.items()}
         found = await self.of_vms(request.ids, forecast)
         return PromisesResponse(vms={id: {**one} for id, one in found.items()})

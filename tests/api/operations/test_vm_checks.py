@@ -8,6 +8,7 @@ import pytest
 
 from novacron.orchestration.frame.peers import UnknownRequestError
 from novacron.orchestration.promises import metrics, reports
+from novacron.orchestration.promises.checker import PromiseChecker
 from novacron.orchestration.promises.component import Promises
 from novacron.orchestration.scheduler.component import Scheduling
 from tests.api.nodes import Node, Pair
@@ -66,6 +67,13 @@ async def test_a_component_that_is_down_is_named_and_hides_nothing_else(
     vm = await node.get("/vms/web")
     assert verdicts(vm) == [("delete_protection", "", True)]
     assert "component scheduler" in vm["unchecked"][0]
+    assert (await node.get("/cluster/vm-checks?failing=true"))["unchecked"] == vm["unchecked"]
+    with monkeypatch.context() as patch:
+        patch.setattr(PromiseChecker, "lacks_records", True)
+        vm = await node.get("/vms/web")
+        assert (vm["promises"], "yet to load" in vm["unchecked"][0]) == ([], True)
+    monkeypatch.setattr(PromiseChecker, "check", AsyncMock(side_effect=ZeroDivisionError))
+    assert "unexpected error" in (await node.get("/vms/web"))["unchecked"][0]
     monkeypatch.setattr(node.real[Promises], "available", False)
     assert "component promises" in (await node.get("/vms/web"))["unchecked"][0]
 

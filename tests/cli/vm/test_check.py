@@ -32,12 +32,18 @@ def test_a_broken_promise_has_its_cause_and_remedy_and_fails(rest, novacron):
     assert (status, json.loads(out)["ok"]) == (1, False)
 
 
-def test_what_was_not_checked_is_named_and_does_not_fail(rest, novacron):
+def test_what_was_not_checked_is_named_and_is_no_success(rest, novacron):
     rest.by_path["/api/v1/vms/web"] = 200, {"id": "1", "name": "web"}
     rest.by_path["/api/v1/vms/db"] = 200, {"id": "2", "name": "db"}
     rest.by_path["/api/v1/cluster/vm-checks?ids=1,2"] = checks(HELD, unchecked=["c is unreachable"])
     status, _, err = novacron("vm", "check", "web", "db")
-    assert (status, err) == (0, "not checked: c is unreachable\nnot checked: no node reports db\n")
+    assert (status, err) == (3, "not checked: c is unreachable\nnot checked: no node reports db\n")
+    _, body = rest.by_path["/api/v1/cluster/vm-checks?ids=1"] = checks(HELD)
+    assert novacron("vm", "check", "web")[0] == 0
+    body["vms"][0]["unchecked"] = ["component backups is down"]
+    status, out, err = novacron("vm", "check", "web", "--failing")
+    assert (status, err) == (3, "not checked: component backups is down\n")
+    assert out == "nothing is known to be broken, but not all could be checked\n"
 
 
 def test_cluster_status_reads_the_checks_or_an_older_nodes_forecast(rest, novacron):
