@@ -10,6 +10,7 @@ from novacron.observe import Gauge
 from novacron.orchestration.frame.controller import WHOLE, Controller
 from novacron.orchestration.frame.watches import watch_events
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.promises.checker import PromiseChecker
 from novacron.units import VmId
 
@@ -33,7 +34,8 @@ EXPOSED: Final = Gauge(
 
 
 class PromiseMetrics:
-    def __init__(self, host: Host, checker: PromiseChecker) -> None:
+    def __init__(self, host: Host, fence: Fence, checker: PromiseChecker) -> None:
+        self._fence = fence
         self._inventory = host.inventory
         self._checker = checker
         self._shown: dict[VmId, set[tuple[str, str]]] = {}
@@ -58,6 +60,9 @@ class PromiseMetrics:
         if id in self._inventory.vms and (vm := scene.vm(id)):
             checked = await self._checker.check(scene, vm)
             broken = {(vm.spec.name, one.kind) for one in checked.promises if not one.holds}
+            # Also while the component that would say so is down.
+            if self._fence.exposed(vm.spec):
+                broken.add((vm.spec.name, "failover"))
         before = self._shown.pop(id, set())
         if broken:
             self._shown[id] = broken

@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from novacron.orchestration.availability.failover.component import VmFailover
 from novacron.orchestration.frame.peers import UnknownRequestError
 from novacron.orchestration.promises import metrics, reports
 from novacron.orchestration.promises.checker import PromiseChecker
@@ -21,7 +22,7 @@ def verdicts(vm):
     return [(one["kind"], one["subject"], one["holds"]) for one in vm["promises"]]
 
 
-async def test_details_check_and_metrics_agree(node: Node) -> None:
+async def test_details_check_and_metrics_agree(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     db = await create_vm(node, "db", protect=True)
     web = await create_vm(node, "web", after=["db"])
     checks = await node.get("/cluster/vm-checks")
@@ -53,6 +54,10 @@ async def test_details_check_and_metrics_agree(node: Node) -> None:
     assert ours >= {("till", "replica"), ("till", "failover")}
     assert ("web", "away_from") not in ours
     assert ("till", "away_from") not in ours
+    assert ("till",) in metrics.EXPOSED.values
+    with monkeypatch.context() as patch:
+        patch.setattr(node.real[VmFailover], "available", False)
+        await update(web["id"])
     assert ("till",) in metrics.EXPOSED.values
     await call(node, "DELETE", "/vms/till")
     await update(web["id"])
