@@ -23,6 +23,7 @@ MAX_EFFECTS: Final = 1000
 """The others are counted. A schedule may cover 10,000 VMs."""
 QUORUM_SECONDS: Final = 1.0
 DRY_RUN_QUORUM_SECONDS: Final = hang_timeout(3.0)
+_HIDDEN_CAUSE: Final = "not all could be checked; an administrator can see why"
 
 
 class Planner:
@@ -32,9 +33,17 @@ class Planner:
         self._checker = checker
 
     async def plan(
-        self, change: Change, may_show: Callable[[str], bool], *, is_dry_run: bool = False
+        self,
+        change: Change,
+        may_show: Callable[[str], bool],
+        *,
+        is_dry_run: bool = False,
+        hides_causes: bool = False,
     ) -> responses.Plan:
-        """Return the effects of *change* on the VMs whose names the caller *may_show*."""
+        """Return the effects of *change* on the VMs whose names the caller *may_show*.
+
+        *hides_causes*: why a VM cannot be checked may name other VMs, or anything on the host.
+        """
         # A change does not wait for a quorum that seems to be there, and only briefly for another.
         if (stale := self._checker.why_stale()) or is_dry_run:
             seconds = DRY_RUN_QUORUM_SECONDS if is_dry_run else QUORUM_SECONDS
@@ -43,7 +52,7 @@ class Planner:
         change = after.change
         found = [*map(effects.of_loss, change.losses), *map(effects.of_ending, change.endings)]
         found += self._on_namesakes(change)
-        unknown = dict.fromkeys(filter(None, (*change.unknown, stale)))
+        unknown: dict[str, None] = {}
         for id in self._concerned(change, before):
             await trio.lowlevel.checkpoint()
             try:
@@ -52,11 +61,12 @@ class Planner:
                 unknown[exc.what] = None
         found = [effect for effect in found if may_show(effect["vm"])]
         found.sort(key=lambda one: (effects.BY_GRAVITY.index(one["outcome"]), one["vm"].lower()))
+        causes = [_HIDDEN_CAUSE] if unknown and hides_causes else [*unknown]
         return {
             "effects": found[:MAX_EFFECTS],
             "omitted": max(0, len(found) - MAX_EFFECTS),
             "refusal": None,
-            "unknown": [*unknown],
+            "unknown": [*dict.fromkeys(filter(None, (*change.unknown, stale, *causes)))],
             "notes": [*change.notes],
         }
 

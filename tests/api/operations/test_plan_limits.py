@@ -12,6 +12,7 @@ from novacron.orchestration.host.hooks import Hook
 from novacron.orchestration.promises import planner
 from novacron.security.access.policy import RULES
 from tests.api.nodes import Node, Pair
+from tests.api.projects.teams import token
 from tests.api.routes import OPERATIONS
 from tests.api.vm_layer import Vm, done
 
@@ -95,6 +96,17 @@ async def test_a_component_that_is_down_is_named(node: Node, web: Vm) -> None:
     for plan in (await plan_of_deletion(node), await delete(node)):
         assert plan["effects"]
         assert "component mirrors" in plan["unknown"][0]
+
+
+async def test_a_member_does_not_learn_why_a_component_is_down(node: Node, web: Vm) -> None:
+    member = await token(node, "default")
+    node.real[Orchestration].hooks.promises["mirrors"] = Hook()
+    async with node.client(member) as client:
+        planned, made = [
+            (await client.delete(path)).json() for path in ("/plans/vms/web", "/vms/web")
+        ]
+    for plan in (planned, made["plan"]):
+        assert plan["unknown"] == ["not all could be checked; an administrator can see why"]
 
 
 @pytest.mark.parametrize("fault", ["hangs", "raises"])

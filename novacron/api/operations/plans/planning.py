@@ -88,7 +88,10 @@ class Planning(Group):
         self, change: Change, caller: Caller, *, is_dry_run: bool = False
     ) -> responses.Plan:
         planner = (await self._use(Promises)).planner
-        return await planner.plan(change, caller.scope.allows, is_dry_run=is_dry_run)
+        scope = caller.scope
+        return await planner.plan(
+            change, scope.allows, is_dry_run=is_dry_run, hides_causes=scope.usable is not None
+        )
 
 
 def is_unavailable(error: NovaCronError) -> bool:
