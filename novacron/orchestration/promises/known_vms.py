@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 from novacron.orchestration.host.promises import PlacedVm
 from novacron.orchestration.nodes.vm_catalog.records import VMS, VmRecord
-from novacron.record import Record
 from novacron.units import VmId
 
 if TYPE_CHECKING:
@@ -17,14 +16,6 @@ if TYPE_CHECKING:
     from novacron.vm.spec import Vm
 
 _REFERRING_FIELDS = {"name", "after", "near", "away_from", "related_ids", "firewall"}
-
-
-class VmOutline(Record):
-    """What schedules and protections select a VM by."""
-
-    id: VmId
-    name: str
-    tags: tuple[str, ...]
 
 
 class _Index:
@@ -83,15 +74,6 @@ class KnownVms:
     def naming(self, vm: Vm) -> list[VmId]:
         """Return the VMs whose start order, affinity or firewall has *vm*'s id or name."""
         return sorted({*self._find(f"names id {vm.id}"), *self._find(f"names {vm.name.lower()}")})
-
-    def outlines(self) -> list[VmOutline]:
-        """Return all VMs without parsing their records, for a change that may concern any."""
-        found = [VmOutline(vm.id, vm.name, vm.tags) for vm in self._inventory.vms.values()]
-        return found + [
-            VmOutline(id, record.name, tuple(record.spec.get("tags", ())))
-            for id in self._cluster.view(VMS)
-            if (record := self._record(id))
-        ]
 
     def _record(self, id: VmId) -> VmRecord | None:
         """The record of a VM that this node has deleted outlasts it for a moment."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from novacron.parsing.project_names import in_project, project_of
 from novacron.units import VmId
@@ -14,6 +14,9 @@ if TYPE_CHECKING:
     from novacron.orchestration.host.promises import Change, FailoverOutcome, PlacedVm
     from novacron.orchestration.promises.known_vms import KnownVms
     from novacron.vm.spec import Vm
+
+MAX_PARSED_VMS: Final = 256
+"""A plan may visit 10,000 VMs, whose specs would take 70 MB in each scene."""
 
 
 class _ChangedView(Mapping[str, Any]):
@@ -48,6 +51,7 @@ class ChangedScene:
         self._vms = vms
         self._cluster = cluster
         self._present: dict[VmId, PlacedVm | None] = {}
+        self._placed = [id for id, vm in change.vms.items() if vm]
         self._records: dict[str, dict[str, Any]] = {}
         for collection, key, record in change.records:
             self._records.setdefault(collection, {})[key] = record
@@ -57,6 +61,8 @@ class ChangedScene:
 
     def present(self, id: VmId) -> PlacedVm | None:
         if id not in self._present:
+            if len(self._present) >= MAX_PARSED_VMS:
+                self._present.clear()
             self._present[id] = self._vms.get(id)
         return self._present[id]
 
@@ -68,7 +74,7 @@ class ChangedScene:
         if bound and project_of(bound.spec.name) == project:
             return bound
         name = in_project(project, name).lower()
-        found = filter(None, map(self.vm, [*self._vms.named(name), *self.change.vms]))
+        found = filter(None, map(self.vm, [*self._vms.named(name), *self._placed]))
         return next((other for other in found if other.spec.name.lower() == name), None)
 
     def avoiding(self, vm: Vm) -> list[PlacedVm]:
@@ -76,7 +82,7 @@ class ChangedScene:
             meant = (self.related(other.spec, name) for name in other.spec.away_from)
             return any(one and one.spec.id == vm.id for one in meant)
 
-        ids = dict.fromkeys([*self._vms.naming(vm), *self.change.vms])
+        ids = dict.fromkeys([*self._vms.naming(vm), *self._placed])
         return [other for other in map(self.vm, ids) if other and avoids(other)]
 
     def view(self, records: Collection[T]) -> Mapping[str, T]:
