@@ -121,6 +121,18 @@ async def test_a_leftover_beside_its_original_is_a_copy_even_once_that_is_delete
         await until(lambda: references(parts) == (("db",), ("db",), old.id), "the new references")
 
 
+async def test_a_copy_from_an_earlier_fail_over_does_not_spoil_the_undo(host):
+    async with host.running() as parts:
+        db = await promised_db(parts)
+        await referrer(parts, db)
+        history = {"instance_id": db.id, "ancestors": {db.id: 1.0}, "copied_from": db.id}
+        await parts.inventory.save(Vm(name="old", memory_bytes=2**26, **history))
+        assert "warning" not in await bring_back(parts, await to_trash(parts, "db"), "db")
+        back = vm_named(parts.inventory, "db")
+        assert {name: getattr(back, name) for name in PROMISES} == PROMISES
+        assert (back.nics, references(parts)) == (db.nics, (("db",), ("db",), back.id))
+
+
 @pytest.mark.slow
 async def test_rules_on_other_nodes_follow_and_a_preview_names_what_is_reserved(
     new_data_directory, tmp_path

@@ -140,8 +140,11 @@ class Census:
         self.vms, self.away, self.is_complete = vms, away, is_complete
         self._arriving = arriving
 
-    def fate(self, id: VmId, name: str) -> Fate:
-        """Return what became of the VM *id*, which the caller last knew as *name*."""
+    def fate(self, id: VmId, name: str, *, by_copies: bool = True) -> Fate:
+        """Return what became of the VM *id*, which the caller last knew as *name*.
+
+        *by_copies*: a copy that was made beside it may take its place under another name.
+        """
         away = self.away.get(id)
         if away and away.is_paired:
             return Fate("away", away.name, site=away.site)
@@ -149,7 +152,7 @@ class Census:
             return Fate("here", vm.name, vm)
         if not self.is_complete or self.is_arriving(id):
             return Fate("unknown", name)
-        if successor := self._successor(id, name):
+        if successor := self._successor(id, name, by_copies):
             return Fate("restored", successor.name, successor)
         return Fate("away", away.name, site=away.site) if away else Fate("deleted", name)
 
@@ -160,8 +163,7 @@ class Census:
         """
         if id in self.vms or id in self._paired or not self.is_complete or self.is_arriving(id):
             return None
-        vm = self._successor(id, name)
-        return vm if vm and (vm.name.lower() == name.lower() or not vm.is_copy_of(id)) else None
+        return self._successor(id, name, by_copies=False)
 
     def is_arriving(self, id: str) -> bool:
         """Return whether this site has taken the VM *id* from another, and has yet to create it."""
@@ -221,11 +223,12 @@ class Census:
                 found[ancestor].append(vm)
         return found
 
-    def _successor(self, id: str, name: str) -> KnownVm | None:
+    def _successor(self, id: str, name: str, by_copies: bool) -> KnownVm | None:
         # Only within the project, because an imported archive may claim any ancestors.
         descendants = self._descendants.get(id, ())
         heirs = [vm for vm in descendants if project_of(vm.name) == project_of(name)]
         named = [vm for vm in heirs if vm.name.lower() == name.lower()]
         stand_ins = [vm for vm in heirs if vm.stands_in_for(id)]
-        found = named or [vm for vm in stand_ins if not vm.is_copy_of(id)] or stand_ins
+        returned = [vm for vm in stand_ins if not vm.is_copy_of(id)]
+        found = named or returned or (stand_ins if by_copies else [])
         return found[0] if len(found) == 1 else None

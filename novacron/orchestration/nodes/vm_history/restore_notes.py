@@ -40,7 +40,7 @@ class Restore(Record):
 
     def replaces(self, id: VmId, name: str) -> bool:
         """Return whether the restored VM takes the place of the VM *id*, rather than copying it."""
-        if self.census.fate(id, name).state == "deleted":
+        if self._is_deleted(id, name):
             return self._is_original(id) or name.lower() == self.name.lower()
         # The original may also be on a lost node, which had to release the name.
         return self._takes_name_of(id) or (id == self.original.id and self._keeps_name())
@@ -48,9 +48,12 @@ class Restore(Record):
     def inherits(self, id: VmId, name: str) -> bool:
         """Return whether what names the VM *id*, last known as *name*, will name the restored VM."""
         is_kin = self._is_original(id) or id in self.original.ancestors
-        is_deleted = self.census.fate(id, name).state == "deleted"
+        is_deleted = self._is_deleted(id, name)
         stands_in = self.keeps_identity or self._keeps_name() or self.name.lower() == name.lower()
         return is_kin and is_deleted and stands_in and project_of(self.name) == project_of(name)
+
+    def _is_deleted(self, id: VmId, name: str) -> bool:
+        return self.census.fate(id, name, by_copies=False).state == "deleted"
 
     def _is_original(self, id: VmId) -> bool:
         return id == self.original.id or id in self.predecessors
@@ -67,7 +70,7 @@ class Restore(Record):
         return name in vm.former_names and self.original.id in vm.ancestors
 
     def _is_not_followed(self, id: VmId, name: str) -> bool:
-        is_deleted = self._is_original(id) and self.census.fate(id, name).state == "deleted"
+        is_deleted = self._is_original(id) and self._is_deleted(id, name)
         return is_deleted and not self.inherits(id, name)
 
 

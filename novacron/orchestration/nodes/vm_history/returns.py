@@ -14,7 +14,7 @@ def judge_origin(
     census: Census, original: Vm, line: Iterable[str], has_quorum: bool, silent: Sequence[str]
 ) -> Origin:
     """Say whether *original* is gone. It may have failed over to one of the *silent* nodes."""
-    fate = census.fate(original.id, original.name)
+    fate = census.fate(original.id, original.name, by_copies=False)
     if fate.vm is not None:
         name = name_for(original.name, fate.name, "VM")
         verb = "still exists as" if fate.state == "here" else "has already come back as"
