@@ -165,6 +165,25 @@ class Census:
             return None
         return self._successor(id, name, by_copies=False)
 
+    def heir_at_site(self, id: str, name: str) -> AwayVm | None:
+        """Return the VM that took the place of the deleted VM *id* here, and then left this site."""
+        left = {
+            vm.id: KnownVm(
+                vm.id,
+                vm.name,
+                (),
+                "",
+                "",
+                vm.former["ancestors"],
+                vm.former.get("instance_id"),
+                copied_from=vm.former.get("copied_from", ""),
+            )
+            for vm in self.away.values()
+            if id in vm.former.get("ancestors", ())
+        }
+        heir = Census(left, {}).heir(id, name)
+        return self.away[heir.id] if heir else None
+
     def is_arriving(self, id: str) -> bool:
         """Return whether this site has taken the VM *id* from another, and has yet to create it."""
         return id in self._arriving and id not in self.vms

@@ -19,10 +19,11 @@ def judge_origin(
         name = name_for(original.name, fate.name, "VM")
         verb = "still exists as" if fate.state == "here" else "has already come back as"
         return Origin(f"the original {verb} {name}", exists=True)
-    if fate.state == "away":
-        if census.away[original.id].is_paired:
-            return Origin(f"the original is at site {fate.site}", exists=True)
-        return Origin(f"the original may still be at site {fate.site}")
+    away = census.away[original.id] if fate.state == "away" else None
+    if away := away or census.heir_at_site(original.id, original.name):
+        if away.is_paired:
+            return Origin(f"the original is at site {away.site}", exists=True)
+        return Origin(f"the original may still be at site {away.site}")
     if census.is_arriving(original.id):
         return Origin("the original is arriving from another site", exists=True)
     if fate.state == "unknown" or not has_quorum:

@@ -44,6 +44,8 @@ class Former(Stored):
     cpu_model: str
     managed_by: dict[str, str] = Field(default_factory=dict)
     ancestors: dict[str, float] = Field(default_factory=dict)
+    instance_id: str | None = None
+    copied_from: str = ""
     former_names: tuple[str, ...] = ()
     created_at: float = 0.0
     tags: tuple[str, ...] = ()
@@ -62,6 +64,8 @@ def former_of(vm: Vm, pairing: str = "") -> Former:
         cpu_model=vm.cpu_model,
         managed_by=vm.managed_by,
         ancestors=vm.ancestors,
+        instance_id=vm.instance_id,
+        copied_from=vm.copied_from,
         former_names=vm.former_names,
         created_at=vm.created_at,
         tags=vm.tags,

@@ -7,11 +7,18 @@ from novacron.orchestration.host.relations import without_dependency
 from novacron.orchestration.nodes.vm_history.core import AwayVm
 from novacron.orchestration.nodes.vm_history.heirs import with_heir
 from novacron.orchestration.nodes.vm_history.returns import held_back, judge_origin, with_origin
+from novacron.orchestration.sites.recovery.adaptation import former_of
 from novacron.vm.spec import Firewall, FirewallRule, Vm
 from tests.orchestration.nodes.vm_history.test_core import census, vm
 
 DB = Vm(id="1", name="db", memory_bytes=1, autostart="always")
 AWAY = AwayVm("1", "db", "p", "dr", True, {})
+
+
+def left_as(name, **history):
+    """The VM 2, which was restored from db, is at another site."""
+    gone = DB.model_copy(update={"id": "2", "name": name, "ancestors": {"1": 5.0}, **history})
+    return census(away=[AwayVm("2", name, "p", "dr", True, former_of(gone).model_dump())])
 
 
 def web(*peers):
@@ -76,6 +83,8 @@ def test_a_rule_whose_peer_an_import_did_not_find_follows_only_within_its_first_
         (census(vm("1", "shop_db")), True, [], "as a VM of another project", True),
         (census(vm("2", "db", "1")), True, [], "already come back as db", True),
         (census(away=[AWAY]), True, [], "is at site dr", True),
+        (left_as("db"), True, [], "is at site dr", True),
+        (left_as("sql", instance_id="1"), True, [], "is at site dr", True),
         (census(arriving={"1"}), True, [], "arriving", True),
         (census(away=[AWAY._replace(is_paired=False)]), True, [], "may still be at site", False),
         (census(is_complete=False), True, [], "no quorum", False),
@@ -89,6 +98,11 @@ def test_a_vm_does_not_start_by_itself_while_its_original_may_exist(
     origin = judge_origin(known, DB, (), has_quorum, silent)
     held, [note] = held_back(with_origin(DB, DB, origin), origin)
     assert (held.autostart, doubt in note, bool(held.copied_from)) == ("last", True, exists)
+
+
+@pytest.mark.parametrize("history", [{}, {"instance_id": "1", "copied_from": "1"}])
+def test_a_drill_or_a_copy_at_another_site_is_not_the_original(history):
+    assert judge_origin(left_as("drill", **history), DB, (), True, []) == Origin()
 
 
 def test_a_vm_takes_the_place_of_those_that_came_back_before_it_but_not_their_backups():
