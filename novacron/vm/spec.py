@@ -504,6 +504,9 @@ class Vm(VmSpec):
     that VM's backups are also its own. An ancestor may live on, as production does in a drill."""
     copied_from: Annotated[str, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = ""
     """The id of the last ancestor that still existed when a VM was restored from it."""
+    inherits_rules: Annotated[bool, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = False
+    """Whether the firewall rules that name a deleted ancestor may pass to it. Releases up to
+    290191266 promised that none would, and recorded no :attr:`copied_from`."""
     former_after: Annotated[dict[VmId, str], Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = {}  # noqa: RUF012
     """The names by id of the deleted VMs that were in ``after``, and return there if they come back."""
     managed_by: Annotated[dict[str, str], Since(6, "a named apply file"), OMITTED_IF_EMPTY] = {}  # noqa: RUF012

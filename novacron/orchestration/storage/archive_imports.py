@@ -363,6 +363,7 @@ class VmImports:
         )
         instance = vm.instance_id if replaces else None
         vm = vm.model_copy(update={"name": name or vm.name, "nics": nics, "instance_id": instance})
+        vm = vm.model_copy(update={"inherits_rules": bool(vm.ancestors)})
         vm = await self._without_unsupported_uuid(vm, notes)
         await self._admission.admit_stopped(vm)
         adopted = self._without_gateway_ports(await self._reserve_nics(vm, notes))

@@ -228,6 +228,7 @@ def _as_new_vm(old: Vm, vm_id: VmId, parted_at: float) -> Vm:
         "instance_id": old.instance_id or old.id,
         # The original may have lived on, and its later backups are not of these disks.
         "ancestors": old.ancestors_of_copy(parted_at),
+        "inherits_rules": True,
         "snapshots": tuple(_snapshot_for_new_vm(one, vm_id) for one in old.snapshots),
         "wanted": "stopped",
         "restart_needed": False,

@@ -31,7 +31,7 @@ FIELDS = {
             "related_ids spec_version portable_nics address_bits": "the node derives it",
             "plugged_cpus dimms restart_needed generation_id": "status of the running guest",
             "created_at taken earlier_takeover move generation ancestors former_names": "history",
-            "copied_from former_after": "history of its restores and of its start order",
+            "copied_from inherits_rules former_after": "history of its restores and start order",
             "importing leftovers": "work in progress",
             "managed_by": "the file's own name sets it",
         },

@@ -101,6 +101,7 @@ def _from_local(vm: Vm, own: Node) -> KnownVm:
         vm.former_names,
         vm.created_at,
         copied_from=vm.copied_from,
+        inherits_rules=vm.inherits_rules,
     )
 
 
@@ -119,6 +120,7 @@ def _from_record(id: VmId, record: VmRecord) -> KnownVm:
         spec.get("former_names", ()),
         spec.get("created_at", 0.0),
         copied_from=spec.get("copied_from", ""),
+        inherits_rules=spec.get("inherits_rules", False),
     )
 
 
@@ -142,4 +144,5 @@ def _reported(
                 [name for name in names if name != vm["name"].lower()],
                 vm.get("created_at", 0.0),
                 copied_from=recorded.copied_from if recorded else "",
+                inherits_rules=recorded is not None and recorded.inherits_rules,
             )

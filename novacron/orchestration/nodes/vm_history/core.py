@@ -49,6 +49,7 @@ class KnownVm(Record):
     state: str = ""
     """The run state that :attr:`node` lists. Empty if the caller of :func:`locate` has none."""
     copied_from: str = ""
+    inherits_rules: bool = False
 
     def is_copy_of(self, ancestor: str) -> bool:
         """Return whether it was restored while *ancestor*, or a later one, still existed."""

@@ -35,4 +35,6 @@ def _rule_with_heir(rule: FirewallRule, id: str, project: str, census: Census) -
     elif rule.peer_vm != id:
         return rule
     heir = census.heir(id, in_project(project, rule.peer_vm_name))
-    return rule.model_copy(update={"peer_vm": heir.id, "peer_vm_name": heir.name}) if heir else rule
+    if heir is None or not heir.inherits_rules:
+        return rule
+    return rule.model_copy(update={"peer_vm": heir.id, "peer_vm_name": heir.name})

@@ -13,7 +13,7 @@ from novacron.orchestration.nodes.vm_history.core import (
 
 def vm(id, name, *ancestors, instance=None, node="a"):
     times = {ancestor: float(at) for at, ancestor in enumerate(ancestors)}
-    return KnownVm(id, name, (), node, node, times, instance)
+    return KnownVm(id, name, (), node, node, times, instance, inherits_rules=True)
 
 
 def census(*vms, away=(), **more):

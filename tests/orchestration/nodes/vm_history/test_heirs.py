@@ -65,6 +65,13 @@ def test_nothing_passes_to_a_vm_that_has_not_taken_its_place(known):
     assert with_heir(before, "1", known) == before
 
 
+@pytest.mark.parametrize("name", ["db", "db-restored"])
+def test_an_upgrade_opens_no_firewall_to_a_vm_that_an_earlier_release_restored(name):
+    before, earlier = web(("1", "db")), vm("2", name, "1", instance="1")
+    followed = with_heir(before, "1", census(earlier._replace(inherits_rules=False)))
+    assert followed.firewall == before.firewall
+
+
 def test_a_rule_that_was_added_again_is_not_doubled():
     followed = with_heir(web(("1", "db"), ("2", "db")), "1", census(vm("2", "db", "1")))
     assert followed.firewall == web(("2", "db")).firewall
