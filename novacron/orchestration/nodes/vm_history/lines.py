@@ -6,6 +6,7 @@ VMs name the second id by then, which that backup cannot know. Its line says so.
 
 from __future__ import annotations
 
+import math
 import re
 from typing import Final
 
@@ -42,7 +43,11 @@ def note_removal(cluster: ClusterRecords, vm: Vm) -> None:
     """Add *vm*, which has left this node, to its line if it stood in for another VM."""
     # An archive may bring any text as its instance id.
     stood_in = vm.ancestors and re.fullmatch(UUID_PATTERN, vm.instance_id or "")
-    if not stood_in or vm.copied_from or vm.is_migrating:
+    # A copy with an instance id of its own begins a line, and hands `copied_from` on to it.
+    is_copy = vm.ancestors.get(vm.copied_from, -math.inf) >= vm.ancestors.get(
+        vm.instance_id or "", 0
+    )
+    if not stood_in or is_copy or vm.is_migrating:
         return
 
     def extended(old: Line | None) -> Line:
