@@ -17,7 +17,7 @@ from novacron.orchestration.host.costs import (
     cost_of_unread_disks,
 )
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.host.hooks import Hooks
+from novacron.orchestration.host.hooks import Hooks, Origin
 from novacron.orchestration.host.promises import Change
 from novacron.orchestration.host.relations import renamed
 from novacron.orchestration.networks.topology import NetworkTopology
@@ -137,7 +137,7 @@ class BackupRestores:
             with within_dry_run(request.target):
                 placed, name, index, reader = await self._choose(None, arguments)
             saved = reader.manifest.vm
-            returning = await self.preview(saved, name)
+            returning = await self.preview(reader, name)
             held = held_back(saved, returning.origin)[0]
             vm = await self._imports.preview_restore(held, name, request.pool)
             notes = [
@@ -191,7 +191,7 @@ class BackupRestores:
 
         saved = reader.manifest.vm
         # The plan of `restore --all` has judged its VMs together.
-        returning = None if changes else await self.preview(saved, name)
+        returning = None if changes else await self.preview(reader, name)
 
         def restored(vm: Vm) -> Vm:
             if returning is None:
@@ -203,6 +203,13 @@ class BackupRestores:
                 self._pools, pool, arguments.id, lambda vm: adapt(restored(vm))
             )
 
+        async def judged_again(vm: Vm) -> tuple[Vm, list[str]]:
+            """The VM may have come back in another way while its disks were being copied."""
+            if returning is None or returning.origin.doubt:
+                return vm, []
+            now = await self._origin_of(reader)
+            return held_back(with_origin(vm, saved, now), now)
+
         notes = []
         if returning:
             notes = self._notes(request, index, reader, arguments.usable) + returning.notes
@@ -211,18 +218,35 @@ class BackupRestores:
             origin["warning"] = "; ".join(notes)
         chosen = name if request.name else ""
         await self._imports.create_vm(
-            task, arguments.id, chosen, pool, unpack, origin, project=request.project
+            task,
+            arguments.id,
+            chosen,
+            pool,
+            unpack,
+            origin,
+            project=request.project,
+            finish=judged_again,
         )
 
-    async def preview(self, original: Vm, name: str) -> ReturningVm:
-        """Return the settings that a backup of *original* would give the VM *name*; change nothing.
+    async def _origin_of(self, reader: BackupReader) -> Origin:
+        origin = await (await self._hooks.vm_history.use()).origin_of(reader.manifest.vm)
+        if not origin.doubt and self._is_of_another_cluster(reader.backup):
+            doubt = "the original may still exist in the cluster that made the backup"
+            return origin._replace(doubt=doubt)
+        return origin
+
+    def _is_of_another_cluster(self, backup: Backup) -> bool:
+        return backup.cluster not in ("", self._library.cluster_id())
+
+    async def preview(self, reader: BackupReader, name: str) -> ReturningVm:
+        """Return the settings that the backup would give the VM *name*; change nothing.
 
         The VM has no id yet, and the original's files.
         """
         history = await self._hooks.vm_history.use()
-        origin = await history.origin_of(original)
+        original, origin = reader.manifest.vm, await self._origin_of(reader)
         vm, notes = held_back(renamed(original, name).model_copy(update={"id": NO_VM_ID}), origin)
-        if not origin.doubt:
+        if not origin.exists:
             notes += notes_on_shared_ports(vm, self._inventory.vms.values())
         notes += history.notes_on_restore(original, origin, name)
         return ReturningVm(vm, origin, notes, await Reservations(self._hooks).notes_on_taken(vm))
@@ -238,7 +262,7 @@ class BackupRestores:
             == project_of(reader.manifest.vm.name)
         ]
         vm, cluster = reader.manifest.vm, reader.backup.cluster
-        if cluster not in ("", self._library.cluster_id()):
+        if self._is_of_another_cluster(reader.backup):
             notes.append(f"the backup was made by another cluster, {cluster[:8]}")
         elif reader.backup.is_unowned:
             notes.append(f"the backup may be that of an earlier project {project_of(vm.name)}")

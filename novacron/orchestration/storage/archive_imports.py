@@ -247,11 +247,13 @@ class VmImports:
         *,
         project: str | None = None,
         is_archive: bool = False,
+        finish: Callable[[Vm], Awaitable[tuple[Vm, list[str]]]] | None = None,
     ) -> None:
         """Create the stopped VM *id*, which *task* holds, and commit with more than *origin*.
 
         The VM need not be able to run here; the result's ``before_start`` says what it lacks.
         Without a *name* it keeps its short one, in *project* or else in its former project.
+        *finish* makes the last changes to the unpacked VM, and names them.
         """
         if isinstance(pool, Pool):
             await task.record_undo(RemoveImport(id=id, pool=pool.name))
@@ -267,6 +269,9 @@ class VmImports:
             return await self._assign_identity(name, notes, vm)
 
         vm, unpacked_images = await unpack(adapt)
+        if finish is not None:
+            vm, changed = await finish(vm)
+            notes += changed
         # Unpacking is slow: the name may have been taken meanwhile.
         await self._admission.admit_stopped(vm)
         notes += pool.notes if isinstance(pool, PoolChoice) else ()

@@ -5,6 +5,8 @@ import pytest
 from novacron.orchestration.backups.requests import RestoreBackup
 from novacron.orchestration.frame.requests import DeleteVm, EditVm
 from novacron.orchestration.nodes.vm_history.lines import line_of
+from novacron.orchestration.storage.requests import RestoreTrashEntry
+from novacron.vm.backups.reader import BackupReader
 from tests.orchestration.backups.nodes import back_up
 from tests.orchestration.qemu_host import create, do, until
 from tests.orchestration.storage.test_returning_vms import references, referrer, to_trash
@@ -35,3 +37,31 @@ async def test_a_copy_that_has_replaced_its_original_is_followed_through_later_r
     await until(lambda: second["id"] in line_of(a.context.cluster, copy), "the line")
     third, _ = await restore(a)
     await until(lambda: references(a) == (("db",), ("db",), third.id), "the new references")
+
+
+async def test_it_does_not_start_by_itself_if_the_vm_leaves_the_trash_meanwhile(a, monkeypatch):
+    db = await create(a, "db", start=False, autostart="always")
+    await back_up(a)
+    entry, unpack = await to_trash(a, "db"), BackupReader.unpack
+
+    async def unpack_and_undo(*arguments):
+        unpacked = await unpack(*arguments)
+        await do(a, a.trash.restore, RestoreTrashEntry(entry=entry["id"], name="first"))
+        return unpacked
+
+    monkeypatch.setattr(BackupReader, "unpack", unpack_and_undo)
+    late, warning = await restore(a)
+    assert vm_named(a.inventory, "first").autostart == "always"
+    assert (late.autostart, late.copied_from) == ("last", db.id)
+    assert "has already come back as first, so db does not start with its node" in warning
+
+
+async def test_it_does_not_start_by_itself_if_another_cluster_made_the_backup(a):
+    library = a.backups.creation._library
+    library.cluster_id = lambda: "c0ffee"
+    await create(a, "db", start=False, autostart="always")
+    await back_up(a)
+    await do(a, a.vms.delete, DeleteVm(vm="db"))
+    library.cluster_id = lambda: "decade"
+    back, warning = await restore(a)
+    assert (back.autostart, "may still exist in the cluster" in warning) == ("last", True)
