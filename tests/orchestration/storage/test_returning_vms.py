@@ -154,3 +154,7 @@ async def test_rules_on_other_nodes_follow_and_a_preview_names_what_is_reserved(
         preview = await a.parts.trash.revival.preview(found, "new", "db")
         assert preview.taken == ["address 10.20.0.5 is in use by cache, so db does not get it"]
         assert "10.20.0.5 is not available" in (await bring_back(a.parts, entry, "db"))["warning"]
+
+        entry = await to_trash(a.parts, "db")
+        a.service.lacks_quorum = True
+        assert "this node has no quorum" in (await bring_back(a.parts, entry, "db"))["warning"]

@@ -88,8 +88,10 @@ class VmHistoryService:
                 await self._follow(id)
 
     def _has_quorum(self) -> bool:
-        service = self._cluster.service
-        is_cut_off = service is not None and service.mode.gossip_reason and not service.mode.forced
+        if (service := self._cluster.service) is None:
+            return self._cluster.is_complete
+        # A forced gossip mode does not look for a leader.
+        is_cut_off = service.lacks_quorum if service.mode.forced else service.mode.gossip_reason
         return self._cluster.is_complete and not is_cut_off
 
     def _affected_by(self, id: VmId) -> Iterable[str]:
