@@ -37,7 +37,7 @@ def test_it_fails_over_from_a_new_replica_and_the_former_one_goes(holder_is_down
         await delete_and_undo(host, vm)
         first.power_on()
         first.start_node_soon()
-        await trio.sleep(120)
+        await trio.sleep(120 if holder_is_down else 15)
         await wait_protected(host, vm)
         held = [(await call(one, "replica.list"))["replicas"] for one in world.hosts]
         assert [replica["id"] for replicas in held for replica in replicas] == [vm.id]
@@ -62,7 +62,7 @@ def test_it_fails_over_in_a_shared_pool():
         await wait_protected(host, vm)
 
         host.power_off()
-        await trio.sleep(120)
+        await trio.sleep(60)
         [taker] = hosts_running(world)
         await check_writes_go_on(world, vm, taker)
         assert [one["id"] for one in await list_vms(taker)] == [vm.id]
