@@ -6,6 +6,7 @@ image locks are the second guard, and :mod:`.ownership` stops the returning node
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from functools import partial
 from itertools import starmap
@@ -199,14 +200,15 @@ class VmRecovery:
         if request.forget:
             loss = Loss(record.name, id, "vm", "", "its record, though not its files,")
             return Change(vms={id: None}, removal="keeps", losses=[loss], check=check)
-        changes: dict[str, object] = {} if request.start else {"wanted": "stopped"}
-        losses = []
+        after, losses = record.vm(), []
         if record.replicated:
-            changes["snapshots"] = ()
+            with contextlib.suppress(VmError):  # The check says why.
+                after = self._replica_store.preview_replica(after)
             title = "what it wrote after its replica's last round"
             losses.append(Loss(record.name, id, "disk_content", "", title, to_trash=True))
+        if not request.start:
+            after = after.model_copy(update={"wanted": "stopped"})
         # If its former node returns, that moves its disks and snapshots to the trash.
-        after = record.vm().model_copy(update=changes)
         return Change(edited=[after], removal="trashes", losses=losses, check=check)
 
     async def _check(self, id: VmId, request: RecoverVm) -> None:
@@ -216,7 +218,7 @@ class VmRecovery:
         elif request.forget:
             await self._check_forget(id, request)
         else:
-            await self._plan_recovery(_recover_arguments(id, request))
+            await self._plan_recovery(_recover_arguments(id, request), is_dry_run=True)
 
     async def _check_forget(self, id: VmId, request: RecoverVm) -> VmRecord:
         record, _ = await self._read_catalog_record(id)
@@ -241,7 +243,9 @@ class VmRecovery:
             )
         return record, revision
 
-    async def _plan_recovery(self, arguments: RecoverTask) -> _RecoveryPlan:
+    async def _plan_recovery(
+        self, arguments: RecoverTask, *, is_dry_run: bool = False
+    ) -> _RecoveryPlan:
         id = arguments.id
         # Before the wait: the operator has said nothing of a host that takes the VM meanwhile.
         shared, revision = await self._read_catalog_record(id)
@@ -275,7 +279,11 @@ class VmRecovery:
                 await self._check_disks_unlocked(vm, record)
         if not arguments.start:
             vm = vm.model_copy(update={"wanted": "stopped"})
-        if record.replicated:
+        if record.replicated and is_dry_run:
+            fitted = self._replica_store.preview_replica(vm)
+            await self._replica_store.check_files(fitted)
+            await self._takeovers.check_admission(fitted, runs=vm.wanted == "running")
+        elif record.replicated:
             async with self._replica_store.open_replica(vm) as (fitted, _):
                 await self._takeovers.check_admission(fitted, runs=vm.wanted == "running")
         else:

@@ -338,17 +338,31 @@ class ReplicaStore:
             self._claimed.discard(id)
             self._stalled.discard(id)
 
+    def _last_round(self, vm: Vm) -> Round:
+        replica = self._replicas.get(vm.id)
+        if replica is None or replica.round is None:
+            raise _no_replica_error(vm, "the VM")
+        return replica.round
+
+    def preview_replica(self, vm: Vm) -> Vm:
+        """Return the spec that :meth:`open_replica` would, without ending or committing a round."""
+        return self._spec_from_replica(vm, self._last_round(vm))
+
+    async def check_files(self, vm: Vm) -> None:
+        """Raise VmError if the *vm* of :meth:`preview_replica` lacks a disk's file."""
+        round = self._last_round(vm)
+        # The commit of a round creates the files of new disks.
+        for disk in data_disks(vm) if self._replicas[vm.id].folded else ():
+            driver = driver_for(self._pools, disk.pool)
+            if not (await self._has_base_copy(round, disk) or await driver.exists(disk.file)):
+                raise _no_replica_error(vm, f"disk {disk.name}")
+
     @contextlib.asynccontextmanager
     async def open_replica(self, vm: Vm) -> AsyncIterator[tuple[Vm, Round]]:
         """Lock a replica and yield the spec of a VM that runs from it. Raises VmError."""
         async with self._lock_replica(vm.id):
-            round = await self._commit_last_round(vm.id)
-            if round is None:
-                raise VmUnavailableError(
-                    f"{vm.name} cannot run on this node",
-                    why="this node has no replica of the VM",
-                    remedy="bring the VM's node back",
-                )
+            await self._commit_last_round(vm.id)
+            round = self._last_round(vm)
             vm = self._spec_from_replica(vm, round)
             for disk in data_disks(vm):
                 # An interrupted promotion may already have moved some disks.
@@ -408,3 +422,11 @@ class ReplicaStore:
                 "current": None,
             }
         )
+
+
+def _no_replica_error(vm: Vm, part: str) -> VmUnavailableError:
+    return VmUnavailableError(
+        f"{vm.name} cannot run on this node",
+        why=f"this node has no replica of {part}",
+        remedy="bring the VM's node back",
+    )

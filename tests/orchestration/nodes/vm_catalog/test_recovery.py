@@ -22,6 +22,7 @@ from novacron.orchestration.storage.requests import AddDisk, TakeSnapshot
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Move, Taken
 from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.replica_files import replica_file
 from tests.orchestration.qemu_host import MIB, create, disk_path, ended, failure, state, until
 from tests.orchestration.replicas import content, next_round, write
 from tests.orchestration.sharing import cluster_of
@@ -227,6 +228,21 @@ async def test_a_stopped_vm_waits_for_its_node_and_is_recovered_from_its_replica
         moved_on = record.model_copy(update={"holder": "c", "changed_at": time.time()})
         with pytest.raises(VmUnavailableError, match="no current replica"):
             await b.failover.recovery._spec_from_replica(db.id, moved_on)
+
+        change = b.failover.recovery.describe(db.id, RecoverVm(name="db", node_is_off=True))
+        [planned], [loss] = change.edited, change.losses
+        assert (planned.snapshots, loss.kind) == ((), "disk_content")
+        held = b.parts.replica_index.by_vm
+        await until(lambda: held[db.id].folded)
+        await change.check()
+        file = b.parts.pools.get("local").path_of(replica_file(db.id, db.disks[0]))
+        file.rename(aside := file.with_name("aside"))
+        with pytest.raises(VmUnavailableError, match="no replica of disk root"):
+            await change.check()
+        aside.rename(file)
+        pending = held[db.id] = held[db.id].model_copy(update={"folded": False})
+        await change.check()
+        assert held[db.id] is pending, "a dry run commits no round"
 
         result = await b.recover("db", node_is_off=True)
         assert result["copied_at"]
