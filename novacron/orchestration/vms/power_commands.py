@@ -27,6 +27,7 @@ from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.guest import MAX_START_SECONDS, Guest
 from novacron.vm.spec import Vm
 from novacron.vm.storage.backup_chains import check_not_halted
+from novacron.vm.storage.pool import PoolUnavailableError, copy_error
 
 if TYPE_CHECKING:
     from novacron.orchestration.frame.requests import OfVm, RestartVm, StopVm
@@ -181,12 +182,14 @@ class VmPowerCommands:
         try:
             await self._power.check_start(vm)
         except VmError as exc:
+            advice = [f"{vm.name} was not stopped", exc.remedy]
             if isinstance(exc, VmCapacityError):
-                migration = (
-                    f"migrate it to a node with room: novacron vm migrate {vm.name} --to NODE"
-                )
-                exc.remedy = f"{exc.remedy}; or {migration}"
-            exc.remedy = "; ".join(filter(None, (f"{vm.name} was not stopped", exc.remedy)))
+                command = f"novacron vm migrate {vm.name} --to NODE"
+                advice.append(f"or migrate it to a node with room: {command}")
+            remedy = "; ".join(filter(None, advice))
+            if isinstance(exc, PoolUnavailableError):  # It may be the pool's own status.
+                raise copy_error(exc, remedy) from exc
+            exc.remedy = remedy
             raise
 
     def plan_pause(self, request: OfVm) -> Change:

@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -10,6 +11,7 @@ from novacron.orchestration.host.hooks import Replaced
 from novacron.orchestration.storage.requests import RestoreSnapshot
 from novacron.security import Principal, Role
 from novacron.vm.errors import VmCapacityError, VmConflictError
+from novacron.vm.storage.pool import PoolUnavailableError
 from tests.orchestration.qemu_host import MIB, bring, create, failure, take
 
 
@@ -28,6 +30,17 @@ async def test_a_restart_that_does_not_fit_leaves_the_guest_running(host):
         assert (error["what"], error["remedy"]) == (refusal.value.what, refusal.value.remedy)
         assert "novacron vm migrate db --to NODE" in error["remedy"]
         assert parts.power.guest_of(db) is guest
+
+
+async def test_a_refused_restart_leaves_the_error_of_an_absent_pool_as_it_is(host, monkeypatch):
+    absent = PoolUnavailableError("pool team is unavailable", remedy="mount it")
+    async with host.running() as parts:
+        web = await create(parts, "web")
+        monkeypatch.setattr(parts.power.fence, "confirm_owner", AsyncMock(side_effect=absent))
+        with pytest.raises(PoolUnavailableError) as refusal:
+            await parts.commands.plan_restart(RestartVm(vm=web.id)).check()
+        assert refusal.value.remedy == "web was not stopped; mount it"
+        assert absent.remedy == "mount it"
 
 
 async def test_a_new_port_that_is_taken_refuses_a_restart_and_a_restore_before_the_stop(host):
