@@ -44,7 +44,7 @@ from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import optional_devices, validate_devices, writable_disks
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import attached_backup
-from novacron.vm.spec import Disk, Vm
+from novacron.vm.spec import Disk, Snapshot, Vm
 from novacron.vm.storage import allocation, volumes
 from novacron.vm.storage.backup_chains import check_restored
 
@@ -213,15 +213,19 @@ class BackupDisks:
                 reader, _ = await self._open(
                     None, await self._arguments(ReplaceTask, request, vm, usable)
                 )
-            ids = {disk.name: disk.id for disk in writable_disks(vm)}
             disks = [
-                disk.model_copy(update={"id": ids.get(disk.name, new_id()), "image": None})
+                disk.model_copy(update={"id": new_id(), "image": None})
                 for disk in await self._place_disks(vm, reader.manifest.vm)
             ]
-            after = _with_writable_disks(vm, disks)
-            await self._admission.admit(after, Purpose.RESTORE, runs=vm.wanted == "running")
-            if vm.wanted == "running":
-                await self._power.check_may_launch(after)
+            entry = self._hidden_snapshot(vm, disks)
+            holding = with_snapshot_added(vm, entry)
+            await self._admission.projects.check(holding, f"cannot restore {vm.name}")
+            await self._restores.check(holding, entry)
+            # A disk that gets the content of its namesake is not lost.
+            ids = {disk.name: disk.id for disk in writable_disks(vm)}
+            after = _with_writable_disks(
+                vm, (one.model_copy(update={"id": ids.get(one.name, one.id)}) for one in disks)
+            )
             return self._restores.replacing_content(vm, after)._replace(notes=reader.doubts)
 
         return self._restores.replacing_content(vm, vm)._replace(refine=with_saved_disks)
@@ -321,13 +325,16 @@ class BackupDisks:
         }
         await task.commit(result={**result, **as_warning(notes)})
 
+    def _hidden_snapshot(self, vm: Vm, disks: Iterable[Disk]) -> Snapshot:
+        then = _with_writable_disks(vm, disks)
+        return displaced_state(then, new_id(), self._trash.new_marker("restore"))
+
     async def _swap_disks(
         self, reader: BackupReader, disks: Mapping[Disk, RestoredDisk], task: TaskContext, vm: Vm
     ) -> None:
         """Make the disks a hidden snapshot and restore that, which trashes the current ones."""
         _check_replaceable(vm, reader.manifest.vm)
-        then = _with_writable_disks(vm, disks)
-        entry = displaced_state(then, new_id(), self._trash.new_marker("restore"))
+        entry = self._hidden_snapshot(vm, disks)
         entry = entry.model_copy(update={"state_files": state_files.snapshot_copies(vm, entry.id)})
         created = tuple((disk.pool, disk.file) for disk in disks)
         copies = tuple(entry.saved_files())

@@ -57,6 +57,8 @@ async def test_a_vm_is_overwritten_only_on_request_and_that_can_be_undone(a, b, 
     with pytest.raises(VmConflictError, match="--replace"):
         await a.backups.restores.restore(RestoreBackup(source="DB", **VAULT), "test")
     request = ReplaceFromBackup(vm="db", **VAULT)
+    [planned] = (await a.backups.disks.plan_replace(request, frozenset()).refine()).edited
+    assert [disk.id for disk in planned.disks] == [disk.id for disk in vm.disks]
 
     async def fail(*arguments):
         raise VmError("cannot start")

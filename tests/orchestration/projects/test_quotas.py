@@ -359,7 +359,9 @@ async def test_backups_are_charged_and_bring_back_a_deleted_project(
     await do(a, a.disks.remove, RemoveDisk(vm="shop_db", disk="data"))
     await edit_project(a, b, disk_bytes=MIB)
     replace = ReplaceFromBackup(target="vault", vm="shop_db")
-    assert "of disk" in await refused(a, a.backups.disks.replace(replace, "test"))
+    planned = await refused(a, a.backups.disks.plan_replace(replace, frozenset()).refine())
+    assert "of disk" in planned
+    assert planned == await refused(a, a.backups.disks.replace(replace, "test"))
 
     await delete_vm(members[0], "shop_db")
     await settled(a, b, vms=0)
