@@ -235,8 +235,15 @@ async def test_cancelling_needs_a_confirmation_once_the_guest_has_written(root, 
         await admin.until("vm.import.read", lambda loss: loss["written_bytes"], vm="shop")
         assert "--cancel" in await admin.refused("vm.delete", "vm.conflict", vm="shop", force=True)
         assert "512 bytes" in await admin.refused("vm.import.cancel", "vm.conflict", vm="shop")
+        assert "512 bytes" in (await admin("plan.vm.import.cancel", vm="shop"))["refusal"]["why"]
+        plan = await admin("plan.vm.import.cancel", vm="shop", discard_writes=True)
+        assert (plan["refusal"], plan["unknown"]) == (None, [])
+        effects = {(one["outcome"], one["kind"]) for one in plan["effects"]}
+        assert effects >= {("destroys", "vm"), ("destroys", "disk"), ("stops", "vm")}
         await admin.refused("source.remove", "vm.conflict", force=True)
-        result = await admin.task("vm.import.cancel", vm="shop", discard_writes=True)
+        started = await admin("vm.import.cancel", vm="shop", discard_writes=True)
+        assert started["plan"] == plan
+        result = await admin.result(started["task"])
         assert (result["has_written"], result["written_bytes"]) == (True, 512)
         assert "start it there" in result["going_back"]
         assert_as_before(admin, old, id, "shut off")
