@@ -55,6 +55,17 @@ class TrashStore:
         self._moving = trio.Lock()
         self.on_change: list[Callable[[str], None]] = []
         """Called with the id of each folder that is saved or removed."""
+        self._holders: dict[VmId, Vm] = {}
+        """The VMs that have trash entries."""
+        for vm in host.inventory.vms.values():
+            self._note_holder(None, vm)
+        host.inventory.observers.append(self._note_holder)
+
+    def _note_holder(self, before: Vm | None, after: Vm | None) -> None:
+        if after is not None and any(one.displaced for one in after.snapshots):
+            self._holders[after.id] = after
+        elif before is not None:
+            self._holders.pop(before.id, None)
 
     async def open(self) -> None:
         """Load the records of the trashed directories from the database."""
@@ -70,7 +81,7 @@ class TrashStore:
 
     def entries(self) -> list[TrashEntry]:
         """Return all trash entries, oldest first."""
-        found = [one for vm in self._inventory.vms.values() for one in trash_entries_of_vm(vm)]
+        found = [one for vm in self._holders.values() for one in trash_entries_of_vm(vm)]
         found += [
             one for folder in self._folders.values() for one in trash_entries_of_folder(folder)
         ]
