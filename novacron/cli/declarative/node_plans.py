@@ -28,7 +28,12 @@ from novacron.cli.dry_runs import unknown_plan
 from novacron.cli.losses import LOSSES, without_obvious
 from novacron.cli.output.plans import merged
 from novacron.errors import ApiError
-from novacron.vm.errors import ProjectQuotaError, VmCapacityError, VmInvalidError
+from novacron.vm.errors import (
+    ProjectQuotaError,
+    VmCapacityError,
+    VmInvalidError,
+    VmUnavailableError,
+)
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -185,7 +190,7 @@ class NodePlans:
         if not self._can_ask:
             return merged([])
         try:
-            return self._cluster.plan(call)
+            return _without_outage(self._cluster.plan(call))
         except (NodeRefusedError, ResourceMissingError) as error:
             code = getattr(error, "node_code", error.code)
             what, why, remedy = error.what, error.why, error.remedy
@@ -250,6 +255,15 @@ def _may_help(call: Call) -> bool:
 
 def _needs_restart(plan: responses.Plan) -> bool:
     return any(one["outcome"] == "needs_restart" for one in plan["effects"])
+
+
+def _without_outage(plan: responses.Plan) -> responses.Plan:
+    """What one VM lacks for now, such as its pool, must not stop the other steps of a file."""
+    refusal = plan["refusal"]
+    if refusal is None or refusal["code"] != VmUnavailableError.code:
+        return plan
+    warning = f"a step may fail: {_cause(refusal)}"
+    return {**plan, "refusal": None, "unknown": [*plan["unknown"], warning]}
 
 
 def _cause(refusal: responses.PlanRefusal) -> str:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.sites.copies.records import COPIES
+from novacron.orchestration.vms.trash import store
 from novacron.vm.errors import VmConflictError
 from tests.api.nodes import Node, Pair
 from tests.api.vm_layer import MIB, SMALL_VM, add_disk_with_data, create_vm, done
@@ -73,6 +75,29 @@ async def test_the_plan_of_an_edit_reads_no_list_of_all_vms(
     monkeypatch.delattr(Inventory, "_names")
     plan = await plan_of(node, "PATCH", "/vms/db", name="store", away_from=["nobody"])
     assert (plan["refusal"], plan["unknown"]) == (None, [])
+
+
+async def test_what_the_node_lacks_is_a_refusal(node: Node) -> None:
+    await create_vm(node)
+    device = {"pci_devices": ["gpu"]}
+    assert "no PCI device" in await refused_alike(node, "PATCH", "/vms/web", **device)
+    new = SMALL_VM | device | {"name": "db"}
+    assert "no PCI device" in await refused_alike(node, "POST", "/vms", **new)
+
+
+async def test_the_plan_of_a_purge_reads_only_the_vms_that_have_trash(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("web", "db"):
+        await create_vm(node, name)
+    await add_disk_with_data(node, "data")
+    [entry] = (await make(node, "DELETE", "/vms/web/disks/data"))["result"]["trash"]
+    reader = Mock(wraps=store.trash_entries_of_vm)
+    monkeypatch.setattr(store, "trash_entries_of_vm", reader)
+    assert (await plan_of(node, "DELETE", f"/trash/{entry['id']}"))["effects"]
+    assert {call.args[0].name for call in reader.call_args_list} == {"web"}
+    await make(node, "DELETE", f"/trash/{entry['id']}")
+    assert (await node.get("/trash"))["entries"] == []
 
 
 async def test_a_new_vm_is_planned_on_the_node_that_would_get_it(pair: Pair) -> None:

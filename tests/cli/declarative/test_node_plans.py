@@ -55,6 +55,11 @@ def room_is_checked_unless_earlier_steps_may_free_it(cluster):
     assert "fits only if earlier steps free enough" in shown
 
 
+def what_a_node_lacks_stops_no_other_step(cluster):
+    shown = cluster.apply(site(db={}, web={"pci_devices": ["gpu"]}), "--dry-run")
+    assert "a step may fail: cannot change web: the node has no PCI device" in shown
+
+
 def an_older_node_applies_the_file_without_a_plan(cluster):
     with patch.object(NodeClient, "plan", side_effect=CannotPlanError("no", why="too old")) as plan:
         shown = cluster.apply(site(web={"tags": []}), *PRUNE)
@@ -68,6 +73,7 @@ async def test_the_nodes_plan_a_file(tmp_path):
         losses_are_shown_once(cluster)
         a_refusal_comes_before_the_pruning(cluster)
         room_is_checked_unless_earlier_steps_may_free_it(cluster)
+        what_a_node_lacks_stops_no_other_step(cluster)
         an_older_node_applies_the_file_without_a_plan(cluster)
 
     async with real_cluster(tmp_path) as cluster:

@@ -20,9 +20,11 @@ from novacron.errors import (
     TransientError,
     UnavailableError,
 )
+from novacron.orchestration.frame.peers import PeerStartingError, UnknownRequestError
 from novacron.orchestration.host.promises import Change
 from novacron.orchestration.promises.component import Promises
 from novacron.pacing.timeouts import hang_timeout
+from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -39,10 +41,10 @@ class Planning(Group):
         self, describe: Callable[[], Awaitable[Change]], caller: Caller
     ) -> responses.Plan:
         """Raises, like the operation, if the caller is denied or something named does not exist."""
-        plan = _empty_plan()
+        plan, is_checking = _empty_plan(), False
         try:
             change = await describe()
-            plan = await self._plan(change, caller, is_dry_run=True)
+            plan, is_checking = await self._plan(change, caller, is_dry_run=True), True
             if change.check is not None:
                 await change.check()
             if change.refine is not None:
@@ -53,9 +55,10 @@ class Planning(Group):
         except (DeniedError, NotFoundError):
             raise
         except NovaCronError as exc:
-            if is_unavailable(exc):
+            is_lacking = is_checking and _is_lack(exc)
+            if is_unavailable(exc) and not is_lacking:
                 plan["unknown"].append(f"cannot tell whether this would be refused: {exc}")
-            elif isinstance(exc, ConflictError | InvalidError | LimitError):
+            elif is_lacking or isinstance(exc, ConflictError | InvalidError | LimitError):
                 what, why, remedy = exc.what, exc.why, exc.remedy
                 plan["refusal"] = {"code": exc.code, "what": what, "why": why, "remedy": remedy}
             else:
@@ -99,6 +102,13 @@ def is_unavailable(error: NovaCronError) -> bool:
     return (
         isinstance(error, TransientError | UnavailableError)
         or error.code == StreamInvalidError.code
+    )
+
+
+def _is_lack(error: NovaCronError) -> bool:
+    """Return whether a check has found something missing, such as a pool, a device or a replica."""
+    return isinstance(error, VmUnavailableError) and not isinstance(
+        error, UnknownRequestError | PeerStartingError
     )
 
 
