@@ -40,6 +40,7 @@ _SAID_BY_NOTES: Final = {
     "schedule": r"gets no (more )?backups by (schedule|the schedules) (\S+, )*{subject}(?![\w.-])",
     "disk": r"^detached disks: (\S+, )*{subject}(,|$)",
     "disk_content": r"^in the trash until |discarded its former state",
+    "firmware": r"^in the trash until .*: the earlier firmware",
 }
 """By kind, the words in which responses named a loss before there were plans, and still do."""
 
