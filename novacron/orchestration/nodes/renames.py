@@ -1,4 +1,4 @@
-"""Keeps ``near`` and ``away_from`` pointing at VMs that are renamed on other nodes."""
+"""Keeps start orders and affinities pointing at VMs that arrive here, or are renamed elsewhere."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.vm_list import VmList
 from novacron.pacing.retry import RetryPolicy, seconds_to_tick
 from novacron.units import VmId
+from novacron.vm.spec import Vm
 
 POLL_INTERVAL_SECONDS = 2.0
 RETRY_DELAY_SECONDS = 60.0
@@ -20,22 +21,39 @@ RETRY_DELAY_SECONDS = 60.0
 def follow_renames(
     inventory: Inventory, neighbours: Neighbours, wait_for_peer: Callable[[], Awaitable[None]]
 ) -> Controller:
-    """Return the controller that updates affinity rules, using only cached reports."""
+    """Return the controller that updates affinity rules, using only cached reports.
+
+    It polls only once this node has a peer.
+    """
 
     lists: list[VmList] = []
     names: dict[VmId, str] = {}
+    has_peer = False
 
-    async def refresh_references(key: str) -> float:
+    async def refresh_references(key: str) -> float | None:
         nonlocal lists, names
         # A list is replaced when it changes.
         if (latest := [one.vms for one in neighbours.cached()]) != lists:
             lists, names = latest, {vm["id"]: vm["name"] for vms in latest for vm in vms}
         await inventory.refresh_references(names)
-        return seconds_to_tick(trio.current_time(), POLL_INTERVAL_SECONDS)
+        return seconds_to_tick(trio.current_time(), POLL_INTERVAL_SECONDS) if has_peer else None
 
-    return Controller(
+    async def watch_for_peer(controller: Controller) -> None:
+        nonlocal has_peer
+        await wait_for_peer()
+        has_peer = True
+        controller.enqueue_all()
+
+    def note_arrival(before: Vm | None, after: Vm | None) -> None:
+        # It may bring names from before a rename, or have a name that other VMs are waiting for.
+        if before is None and inventory.related:
+            controller.enqueue_all()
+
+    controller = Controller(
         "update references to renamed VMs",
         refresh_references,
-        after=wait_for_peer,
+        watches=[watch_for_peer],
         retry=RetryPolicy(delay=RETRY_DELAY_SECONDS, max_delay=RETRY_DELAY_SECONDS),
     )
+    inventory.observers.append(note_arrival)
+    return controller

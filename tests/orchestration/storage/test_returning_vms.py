@@ -158,3 +158,18 @@ async def test_rules_on_other_nodes_follow_and_a_preview_names_what_is_reserved(
         entry = await to_trash(a.parts, "db")
         a.service.lacks_quorum = True
         assert "this node has no quorum" in (await bring_back(a.parts, entry, "db"))["warning"]
+
+
+async def test_on_a_single_node_a_vm_comes_back_with_the_present_names_of_others(host):
+    async with host.running() as parts:
+        await create(parts, "db", start=False)
+        web = await create(parts, "web", start=False, after=("db",))
+        await parts.vms.edit(EditVm(vm=web.id, near=("db",)))
+        entry = await to_trash(parts, "web")
+        await parts.vms.edit(EditVm(vm="db", name="sql"))
+        await bring_back(parts, entry, "web")
+        await until(lambda: vm_named(parts.inventory, "web").after == ("sql",))
+
+        await do(parts, parts.vms.delete, DeleteVm(vm="sql"))
+        later = await create(parts, "sql", start=False)
+        await until(lambda: vm_named(parts.inventory, "web").related_ids == {"sql": later.id})
