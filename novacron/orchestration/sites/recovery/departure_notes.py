@@ -20,7 +20,9 @@ def change_of_departure(vms: Sequence[Vm], site: Pairing, *, restarts: bool) -> 
 
     def travels(promise: Promise) -> bool:
         if promise.kind in ("start_order", "near", "away_from"):
-            return promise.subject.lower() in names
+            return promise.subject.lower() in names or promise.is_suspended
+        if promise.kind == "port" and promise.key:  # A firewall rule that names a VM.
+            return promise.subject.lower() in names or not promise.holds
         if promise.kind == "site_copy":
             return promise.subject == site.name  # That site copies the VM back.
         return promise.kind != "schedule"
