@@ -7,13 +7,48 @@ from dataclasses import replace
 from typing import Any
 
 from tests.model.life.comparison import columns, differ
-from tests.model.life.model import Descent, Kept, Named, Site, Vm, short
+from tests.model.life.model import (
+    TARGET,
+    UNMATCHED,
+    USER,
+    Descent,
+    Kept,
+    Named,
+    Nic,
+    Site,
+    Vm,
+    short,
+)
 from tests.model.life.operators import Operator, name_taken, refused_for, step
 from tests.model.life.vm_steps import send_rounds, typed
-from tests.model.nodes import wait_for
-from tests.model.vault import TARGET
+from tests.model.life.world import ADMIN
+from tests.model.nodes import ApiError, wait_for
 
 _TARGET = f"backup-targets/{TARGET}"
+
+
+def _inherit(vm: Vm, old: Vm, *, is_from_trash: bool, may_exist: bool) -> None:
+    """Give *vm* all that *old* had, but for what its original or another VM may be using."""
+    vm.settings, vm.relations, vm.nic = old.settings, old.relations, old.nic
+    vm.peer, vm.rule_serial, vm.was_copy = old.peer, old.rule_serial, old.was_copy or may_exist
+    if is_from_trash:
+        vm.snapshots, vm.disk_ids = old.snapshots, old.disk_ids
+    else:
+        vm.relations = old.references
+        peer = old.peer and vm.site.vms.get(old.peer.id)
+        if old.peer and vm.project != old.project and not (peer and peer.project == vm.project):
+            vm.peer = replace(old.peer, id=UNMATCHED + old.peer.id.removeprefix(UNMATCHED))
+    if may_exist and vm.settings.autostart == "always":
+        vm.settings = replace(vm.settings, autostart="last")
+    if may_exist and is_from_trash:
+        vm.settings = replace(vm.settings, on_node_loss="wait", replicate_seconds=0)
+        vm.nic = Nic(old.nic.network, is_closed=old.nic.is_closed)
+    is_local = old.nic.network == USER
+    rivals = [other.nic for other in vm.site.vms.values() if other.node == vm.node or not is_local]
+    if any(nic.mac == old.nic.mac for nic in rivals):
+        vm.nic = replace(vm.nic, mac="")
+    if any(nic.port == old.nic.port for nic in rivals) and (is_from_trash or not is_local):
+        vm.nic = replace(vm.nic, port=0)
 
 
 def _add_restored(operator: Operator, kept: Kept, name: str, *, by_plan: bool = False) -> Vm:
@@ -25,18 +60,25 @@ def _add_restored(operator: Operator, kept: Kept, name: str, *, by_plan: bool = 
     vm.rename(name)
     vm.former_names = vm.former_names if vm.project == old.project else ()
     vm.origin = old.origin or old.id
+    may_exist = not by_plan and site.may_exist(old)
+    _inherit(vm, old, is_from_trash=kept not in site.backups, may_exist=may_exist)
     is_same_guest = bool(operator.record(vm).get("instance_id"))
     keeps_name = short(name) == short(old.name)
     has_kin = any(vm.origin in (other.id, other.origin) for other in site.vms.values())
     if kept not in site.backups:
         operator.expect("the same guest, from the trash", [is_same_guest], [True])
-    elif not keeps_name or not has_kin:  # Else MAC addresses decide, which the model lacks.
+    elif not keeps_name or not has_kin:  # Else it depends on where its kin are.
         operator.expect("the same guest, from a backup", [is_same_guest], [keeps_name])
     vm.guest = (old.guest or old.id) if is_same_guest else ""
-    replaced = old.descent.replaced | {old.id} if is_same_guest else ()
+    line = () if may_exist or by_plan else site.lines.get((old.project, old.guest or old.id), ())
+    earlier = {old.id, *(id for id in line if id not in site.vms and id not in site.away)}
+    ancestors = old.descent.ancestors | earlier
+    replaced = old.descent.replaced | earlier if is_same_guest else ()
     # Also the original's later backups, so that the operator can try another.
     backups = site.keep(old).backups if kept in site.backups else kept.backups
-    vm.descent = Descent(old.descent.ancestors | {old.id}, frozenset(replaced), backups)
+    vm.descent = Descent(
+        ancestors, frozenset(replaced), backups, ancestors if may_exist else old.descent.beside
+    )
     assert vm.id != old.id, "a restored VM has the id of its original"
     site.vms[vm.id] = vm
     return vm
@@ -56,6 +98,7 @@ def schedule(operator: Operator, site: Site, *vms: Vm) -> None:
     operator.call(site, "POST backup-schedules", request, audit=audit)
     hidden = {id for id, (vm, _) in site.away.items() if site.named(vm.name)}
     site.scheduled = {id: entry for id, entry in site.scheduled.items() if id in hidden}
+    site.all_schedules.add("named")
     site.scheduled |= {vm.id: Named(vm.name) for vm in vms}
 
 
@@ -94,6 +137,7 @@ def _sources(operator: Operator, backup: Kept) -> list[dict[str, Any]]:
 def _restore(operator: Operator, backup: Kept, name: str, **options: Any) -> Vm:
     source = operator.random.choice(_sources(operator, backup))
     caller = operator.caller(name, backup.vm.name, source["source"])
+    caller = caller if backup.is_for(caller) else ADMIN
     request = (
         source
         | options
@@ -117,6 +161,20 @@ def restore(operator: Operator, backup: Kept, name: str, pool: str | None = None
 
 
 @step
+def claim(operator: Operator, backup: Kept) -> None:
+    """A member of a later project of the same name tries to restore its predecessor's backup, and to delete it."""
+    host, member = operator.host(backup.vm.site), backup.vm.project
+    with refused_for("no backup"):
+        response = host.call(
+            f"POST {_TARGET}/restore", {"source": backup.id, "name": "old"}, member
+        )
+        if (task := host.ended(response["task"]))["state"] != "done":
+            raise ApiError({"detail": task["error"]})
+    with refused_for("no backup"):
+        host.call(f"DELETE {_TARGET}/backups/{backup.id}", caller=member)
+
+
+@step
 def restore_live(operator: Operator, backup: Kept, name: str) -> Vm:
     vm = _restore(operator, backup, name, live=True)
     wait_for(lambda: not operator.view(vm)["live_restore"])
@@ -128,13 +186,15 @@ def restore_live(operator: Operator, backup: Kept, name: str) -> Vm:
 def restore_in_place(operator: Operator, vm: Vm) -> None:
     """The former disks become the last entry of the trash."""
     caller = operator.caller(vm.name)
-    usable = [b for b in vm.site.own_backups(vm) if not caller or b.vm.project == caller]
-    with refused_for(not usable and "no backup"):
+    usable = [b for b in vm.site.own_backups(vm) if b.is_for(caller)]
+    with refused_for(not usable and "no backup", vm.settings.protect and "is protected"):
         route = "POST vms/{}/backups/restore"
         result = operator.change(vm, "backup.replace", route, {"target": TARGET}, caller)
         assert usable, f"{vm} got the disks of another VM: {result}"
         vm.site.trash.append(vm.site.keep(vm, reason="restore"))
-        vm.disks = usable[-1].vm.disks
+        disks, serial = usable[-1].vm.disks, next(operator.serials)
+        pools = {disk: vm.pools.get(disk, vm.home) for disk in disks}
+        vm.roll_back(replace(vm, disks=disks, pools=pools, disk_ids=dict.fromkeys(disks, serial)))
         send_rounds(operator, vm)
 
 
@@ -162,8 +222,11 @@ def restore_all(operator: Operator, site: Site) -> None:
         new = _add_restored(operator, wanted[old.name], old.name, by_plan=True)
         if old.id in site.scheduled:
             site.scheduled[new.id] = site.scheduled.pop(old.id)
-    for vm in site.vms.values():  # This command also links rules anew, which is not modelled.
-        vm.peer = vm.peer if vm.peer and vm.peer.id in site.vms else None
+        for backup in site.own_backups(new):  # An administrator has put it into the later project.
+            is_given = (
+                backup.vm.project == new.project and backup.made_by == wanted[old.name].made_by
+            )
+            backup.is_unowned &= not is_given
 
 
 def _take_from_trash(
@@ -176,6 +239,7 @@ def _take_from_trash(
     audit = {"action": action, "name": vm.name, "id": vm.id, **facts}
     result = operator.call(site, route.format(entry["id"]), body, audit=audit, node=vm.node)
     site.trash.remove(kept)
+    kept.id, kept.was_restored = entry["id"], action == "trash.restore"
     return result
 
 
@@ -192,10 +256,11 @@ def restore_from_trash(operator: Operator, kept: Kept, name: str) -> Vm | None:
 
 @step
 def undo_restore(operator: Operator, vm: Vm, kept: Kept) -> None:
-    _take_from_trash(operator, kept, "trash.restore", "POST trash/{}/restore", {})
-    vm.site.trash.append(replace(kept, vm=replace(vm)))
-    vm.disks = kept.vm.disks
-    send_rounds(operator, vm)
+    with refused_for(vm.why_not_rolled_back(kept.vm)):
+        _take_from_trash(operator, kept, "trash.restore", "POST trash/{}/restore", {})
+        vm.site.trash.append(vm.site.keep(vm, reason="restore"))
+        vm.roll_back(kept.vm)
+        send_rounds(operator, vm)
 
 
 @step

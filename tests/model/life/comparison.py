@@ -7,21 +7,26 @@ import sqlite3
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 from tests.model.disk_bytes import Reader
 from tests.model.life.contents import disk_files, latest_round
-from tests.model.life.model import IMAGES, PROJECTS, TAG, Site, Vm, short
+from tests.model.life.model import GUEST_PORT, IMAGES, PROJECTS, TAG, TARGET, USER, Site, Vm, short
+from tests.model.life.promises import KINDS, promises
 from tests.model.life.world import ADMIN, LifeHost, World
 from tests.model.nodes import ApiError
-from tests.model.vault import TARGET
 
 TAKEOVER_ALERT_SECONDS = 900
 NOTABLE_SECONDS = 4
 """A difference that goes only after this time is printed."""
 ALERTS = "NovaCronVm", "NovaCronBackup", "NovaCronSite", "NovaCronReplica"
 """The others are about the host, which the model shares with other programs."""
+SLOW_ALERTS = {
+    f"NovaCron{n}" for n in ("VmExposed", "VmUnfenced", "VmPromiseBroken", "ReplicaMissing")
+}
+"""They may lag for a minute. The promises that they are about are compared at once."""
 Differences = Iterator[str]
 
 
@@ -40,20 +45,52 @@ def _sorted(mapping: dict[str, Any]) -> list[tuple[str, Any]]:
     return sorted(mapping.items())
 
 
+def _settings(vm: Vm, view: Any) -> Differences:
+    expected: dict[str, Any] = asdict(vm.settings)
+    expected |= {key: [r.name] if (r := vm.references.get(key)) else [] for key in KINDS}
+    found = {key: view[key] for key in expected}
+    found["replicate_seconds"] = found["replicate_seconds"] or 0
+    found["nics"] = [(nic["network"] or USER, nic["mac"]) for nic in view["nics"]]
+    expected["nics"] = [(vm.nic.network, vm.nic.mac)]
+    found["ports"] = [port["host_port"] for port in view["publish"]]
+    expected["ports"] = [vm.nic.port] if vm.nic.port else []
+    found["snapshots"] = [snapshot["name"] for snapshot in view["snapshots"]]
+    expected["snapshots"] = [*vm.snapshots]
+    yield from differ(f"settings of {vm.name}", found.items(), expected.items())
+    yield from differ(
+        f"what holds for {vm.name}",
+        [*columns(view["promises"], "kind subject holds"), *view["unchecked"]],
+        [promise[:3] for promise in promises(vm)],
+    )
+
+
+def _absent(host: LifeHost, name: str) -> Differences:
+    try:
+        yield f"vm show {name}: the name of a deleted VM means {host.get(f'vms/{name}')['name']}"
+    except ApiError as exc:
+        if exc.code != "vm.not_found":
+            raise
+
+
 class Comparison:
     def __init__(self, world: World, site: Site) -> None:
         self._world, self._site, self._cluster = world, site, world.sites[site.name]
         self._vms = site.vms.values()
         self._pairings = dict(columns(self._cluster.first.get("sites")["sites"], "name id"))
         self._listed: set[str] = set()
+        self._unowned: set[str] = set()
 
     def parts(self) -> list[Callable[[LifeHost], Differences]]:
         """Rounds and tasks come first, since files change until they have ended."""
         return [
             *(self.copies, self.tasks, self.vms, self.names, self.counts, self.projects),
             *(self.members, self.trash, self.schedules, self.backups, self.backups_by_name),
-            *(self.former_names, self.firewalls, self.alerts, self.disks),
+            *(self.former_names, self.firewalls, self.alerts, self.disks, self.bindings),
         ]
+
+    def records(self) -> list[Callable[[LifeHost], Differences]]:
+        """The parts that a dry run would upset if it made its change."""
+        return [self.tasks, self.vms, self.names, self.trash, self.schedules, self.projects]
 
     def tasks(self, host: LifeHost) -> Differences:
         listed = host.get("cluster/tasks?state=active")
@@ -77,6 +114,18 @@ class Comparison:
                 disks = (disk for disk in view["disks"] if disk["kind"] == "disk")
                 found = view["id"], sorted(columns(disks, "name pool"))
                 yield from differ(f"vm show {vm.name}", [found], [(vm.id, _sorted(vm.pools))])
+                yield from _settings(vm, view)
+        for name in self._site.past_names - {vm.name for vm in self._vms}:
+            if any(vm.id.startswith(short(name)) for vm in self._vms):
+                yield from _absent(host, name)
+
+    def bindings(self, host: LifeHost) -> Differences:
+        """Until a name is bound to the VM that it means, it would not follow a rename."""
+        for vm in self._vms:
+            if others := {other.name: other.id for key in KINDS if (other := vm.related(key))}:
+                bound = self._world.hosts[vm.node].records("machine")[vm.id]["related_ids"]
+                found = [(name, bound.get(name)) for name in others]
+                yield from differ(f"the references of {vm.name}", found, others.items())
 
     def former_names(self, host: LifeHost) -> Differences:
         known = (*self._vms, *(vm for vm, _ in self._site.away.values()))
@@ -137,21 +186,31 @@ class Comparison:
 
     def firewalls(self, host: LifeHost) -> Differences:
         """A rule shows the present name of its peer, and a note says if that has left."""
-        site = self._site
-        for vm in (vm for vm in self._vms if vm.peer):
-            peer, note = site.vms.get(vm.peer.id), ""
-            if vm.peer.id in site.away:
-                peer, to = site.away[vm.peer.id]
-                note = f"site {to} runs"
-            elif not peer and (peer := site.heir(vm.peer.id, vm.peer.name)):
-                note = "was restored"
+        for vm in (vm for vm in self._vms if vm.nic.network != USER):
             view = host.get(f"vms/{vm.name}/firewall")
             notes = "".join(re.findall(r"site \w+ runs|was restored", str(view["notes"])))
             found = [(rule["peer"].split()[0], notes) for rule in view["rules"]]
-            yield from differ(f"vm firewall {vm.name}", found, [((peer or vm.peer).name, note)])
+            expected = [self._peer(vm.peer)] if vm.peer else []
+            yield from differ(f"vm firewall {vm.name}", found, expected)
+            rules = columns(view["effective"], "action direction traffic peer")
+            is_open = (
+                view["inbound"] == "allow" or ("allow", "in", f"tcp:{GUEST_PORT}", None) in rules
+            )
+            if vm.nic.port and is_open == vm.nic.is_closed:
+                yield f"vm firewall {vm.name}: its port is {'open' if is_open else 'closed'}"
+
+    def _peer(self, peer: Vm) -> tuple[str, str]:
+        site = self._site
+        if peer.id in site.vms:
+            return site.vms[peer.id].name, ""
+        if peer.id in site.away:
+            return site.away[peer.id][0].name, f"site {site.away[peer.id][1]} runs"
+        successor = site.successor(peer.id, peer.name)
+        return (successor.name, "was restored") if successor else (peer.name, "")
 
     def alerts(self, host: LifeHost) -> Differences:
         rows = [a for a in host.get("cluster/alerts")["alerts"] if a["name"].startswith(ALERTS)]
+        rows = [row for row in rows if row["name"] not in SLOW_ALERTS]
         since = time.time() - TAKEOVER_ALERT_SECONDS
         return differ(
             "alerts",
@@ -176,13 +235,15 @@ class Comparison:
         site, rows = self._site, host.get("backup-schedules")["schedules"]
         known = (*self._vms, *site.listed_away)
         named = sorted({vm.name for vm in known if vm.id in site.scheduled})
-        expected = [("tagged", [], False), ("shop_all", [], False)]
-        expected += [("named", named, False)] if site.scheduled else []
+        expected = [
+            (name, named if name == "named" else [], name in site.paused)
+            for name in site.all_schedules
+        ]
         return differ("backup schedule", columns(rows, "name vms paused"), expected)
 
     def backups(self, host: LifeHost) -> Differences:
         site, status = self._site, host.get("backup-status")
-        last = {backup.vm.id: backup.id for backup in site.backups}
+        last = {vm.id: backup.id for vm in self._vms if (backup := site.last_backup(vm))}
         found, expected = [], []
         for row in status["vms"]:
             good = next((target["last_good_backup"] for target in row["targets"]), None)
@@ -194,8 +255,8 @@ class Comparison:
         yield from differ("backup status", found, expected)
         yield from differ(
             "backup status --check",
-            [(status["ok"], status["problems"], status["targets"][0]["backups"])],
-            [(all(row[3] == "ok" for row in expected), [], len(site.backups))],
+            [(status["ok"], status["problems"], [row["backups"] for row in status["targets"]])],
+            [(all(row[3] == "ok" for row in expected), [], [len(site.backups)] * site.has_target)],
         )
         away = ((vm.id, vm.name, to.name, site.schedules(vm)) for vm, to in site.away.values())
         yield from differ(
@@ -214,7 +275,7 @@ class Comparison:
     def backups_by_name(self, host: LifeHost) -> Differences:
         """Each listing runs restic, so a VM's is repeated only when it or its backups have changed."""
         site, path = self._site, f"backup-targets/{TARGET}/backups"
-        if not site.backups:
+        if not site.backups or not site.has_target:
             return
         own = {vm.name: site.own_backups(vm) for vm in self._vms}
         yield from differ(
@@ -225,17 +286,29 @@ class Comparison:
                 for b in site.backups
             ],
         )
-        current = {repr((vm, own[vm.name])): vm for vm in self._vms}
+        if (unowned := {b.id for b in site.backups if b.is_unowned}) != self._unowned:
+            wrong = [*self._backups_of_members(host, path)]
+            yield from wrong
+            self._unowned = self._unowned if wrong else unowned
+        current = {repr((vm, own[vm.name], sorted(unowned))): vm for vm in self._vms}
         self._listed &= current.keys()
         for key in current.keys() - self._listed:
             vm, wrong = current[key], []
             for caller in (ADMIN, *({vm.project} & {*PROJECTS})):
                 rows = host.get(f"{path}?source={vm.name}", caller)["backups"]
-                visible = [b.id for b in own[vm.name] if caller in (ADMIN, b.vm.project)]
+                visible = [b.id for b in own[vm.name] if b.is_for(caller)]
                 what = f"backup list {vm.name} for {caller or 'an administrator'}"
                 wrong += differ(what, [[row["id"] for row in rows]], [visible])
             yield from wrong
             self._listed |= set() if wrong else {key}
+
+    def _backups_of_members(self, host: LifeHost, path: str) -> Differences:
+        for project in PROJECTS:
+            yield from differ(
+                f"backup list for {project}",
+                [row["id"] for row in host.get(path, project)["backups"]],
+                [backup.id for backup in self._site.backups if backup.is_for(project)],
+            )
 
     # --- Sites -------------------------------------------------------------------------------------
 

@@ -10,6 +10,11 @@ HOSTS = {"main": ("node-a", "node-b", "node-c"), "dr": ("node-d",), "third": ("n
 POOLS = OWN, SHARED = "local", "team"
 PROJECTS = "blog", "shop"
 TAG = "prod"
+TARGET = "vault"
+USER, BACKEND = "user", "backend"
+"""The networks. Each site has a private one, which all its projects may use."""
+GUEST_PORT = 80
+UNMATCHED = "unmatched-"
 DISK_BYTES = 32 * BLOCK_BYTES
 _HALT = b"\xfa\xf4".ljust(510, b"\0") + b"\x55\xaa"
 """A boot sector, for the few steps that start a VM."""
@@ -38,6 +43,46 @@ class Descent:
     replaced: frozenset[str] = frozenset()
     """The ancestors whose guest it still is, unlike a copy for a drill."""
     backups: frozenset[str] = frozenset()
+    beside: frozenset[str] = frozenset()
+    """The ancestors that still existed when it was restored."""
+
+
+@dataclass(frozen=True)
+class Settings:
+    """As the API names them."""
+
+    protect: bool = False
+    autostart: str = "last"
+    on_node_loss: str = "wait"
+    replicate_seconds: int = 0
+
+    @property
+    def recovery(self) -> tuple[str, int]:
+        return self.on_node_loss, self.replicate_seconds
+
+
+@dataclass(frozen=True)
+class Nic:
+    network: str = USER
+    mac: str = ""
+    """Empty until the product has chosen a new one."""
+    address: str | None = None
+    """The product chooses it."""
+    port: int = 0
+    """The host's port that is published, if any."""
+    is_closed: bool = False
+    """Whether the firewall keeps the guest's port closed, whichever of the host's leads to it."""
+
+
+@dataclass(frozen=True)
+class Reference:
+    """The other VM of a start order or an affinity."""
+
+    name: str
+    id: str | None
+    serial: int
+    is_dropped: bool = False
+    """The deletion of that VM has taken it out of the start order, until an heir comes."""
 
 
 @dataclass(eq=False, repr=False)
@@ -61,11 +106,48 @@ class Vm:
     taken_at: float = 0.0
     """When it failed over to its present node."""
     peer: Vm | None = None
-    """The VM that its firewall names, as it was when the rule was set."""
+    """The VM that its firewall names, as it was when the rule got it."""
+    rule_serial: int = 0
+    settings: Settings = Settings()
+    nic: Nic = Nic()
+    relations: dict[str, Reference] = field(default_factory=dict)
+    """By the setting: after, near or away_from."""
+    snapshots: dict[str, Vm] = field(default_factory=dict)
+    disk_ids: dict[str, int] = field(default_factory=dict)
+    """Only of the disks that a backup has replaced by others of the same name."""
+    rollbacks: int = 0
+    home: str = ""
+    """The pool of its other files, which the product chooses."""
+    was_copy: bool = False
 
     @property
     def project(self) -> str:
         return project_of(self.name)
+
+    @property
+    def references(self) -> dict[str, Reference]:
+        return {key: value for key, value in self.relations.items() if not value.is_dropped}
+
+    def related(self, setting: str) -> Vm | None:
+        reference = self.references.get(setting)
+        return self.site.vms.get(reference.id) if reference else None
+
+    def why_unfit(self) -> str:
+        """Return words of the refusal if its pools rule out its fail-over or its replica."""
+        states = (self, *self.snapshots.values())
+        pools = {self.home, *(pool for state in states for pool in state.pools.values())}
+        if self.settings.replicate_seconds:
+            return "cannot have both a replica" if SHARED in pools else ""
+        is_unfit = self.settings.on_node_loss == "restart" and OWN in pools
+        return "cannot restart on another node" if is_unfit else ""
+
+    def why_not_rolled_back(self, then: Vm) -> str:
+        loses_disk = self.disks.keys() - then.disks.keys()
+        return "is protected" if self.settings.protect and loses_disk else ""
+
+    def roll_back(self, then: Vm) -> None:
+        self.disks, self.pools, self.disk_ids = then.disks, then.pools, then.disk_ids
+        self.rollbacks += 1
 
     def replaces(self, id: str) -> bool:
         return id in self.descent.replaced if self.descent.ancestors else id == self.guest
@@ -89,6 +171,16 @@ class Kept:
     """Those that the VM had at that time."""
     reason: str | None = None
     """The schedule of a backup, or why it is in the trash."""
+    was_restored: bool = field(default=False, repr=False)
+    """For an entry that has left the trash."""
+    made_by: float = field(default=0.0, repr=False)
+    """When the project that made the backup was founded."""
+    is_unowned: bool = field(default=False, repr=False)
+    """That project is gone, and so the backup is the administrators'."""
+
+    def is_for(self, project: str) -> bool:
+        """Return whether a member of *project* may use the backup; without one, an administrator."""
+        return not project or (project == self.vm.project and not self.is_unowned)
 
 
 @dataclass
@@ -123,9 +215,17 @@ class Site:
         self.backups: list[Kept] = []
         self.outline: list[Vm] = []
         """Its VMs at the time of the last backup."""
+        self.has_target = True
+        self.all_schedules = {"shop_all", "tagged"}
+        self.paused: set[str] = set()
         self.scheduled: dict[str, Named] = {}
+        """The VMs of the schedule ``named``."""
+        self.lines: dict[tuple[str, str], set[str]] = {}
+        """By project and guest, the VMs that had come back in place of another, and have left."""
+        self.past_names: set[str] = set()
         self.protected: dict[Site, dict[str, Named]] = {}
-        self.protects_tag: set[Site] = set()
+        self.protects_tag: dict[Site, str | None] = {}
+        """By the other site, the project to which the protection of the tag is confined."""
         self.held: dict[tuple[Site, str], Copy] = {}
         """By sender and VM."""
         self.shares = dict(SHARES)
@@ -150,16 +250,23 @@ class Site:
         return project_of(image) == project or image in self.shares[project]
 
     def holders(self, vm: Vm) -> list[Site]:
-        tagged = self.protects_tag if TAG in vm.tags else ()
-        return [site for site, named in self.protected.items() if vm.id in named or site in tagged]
+        protected = self.protected.items()
+        return [site for site, named in protected if vm.id in named or self.copies_tag(vm, site)]
+
+    def copies_tag(self, vm: Vm, to: Site) -> bool:
+        return TAG in vm.tags and self.protects_tag.get(to, "") in (None, vm.project)
 
     def schedules(self, vm: Vm) -> list[str]:
+        return [name for name in self.covering(vm) if name not in self.paused]
+
+    def covering(self, vm: Vm) -> list[str]:
+        """Also the paused schedules."""
         covers = {
             "named": vm.id in self.scheduled,
             "shop_all": vm.project == "shop",
             "tagged": TAG in vm.tags,
         }
-        return [name for name in covers if covers[name]]
+        return [name for name in covers if covers[name] and name in self.all_schedules]
 
     def own_backups(self, vm: Vm) -> list[Kept]:
         return [
@@ -169,28 +276,100 @@ class Site:
             or (backup.id in vm.descent.backups and backup.vm.project == vm.project)
         ]
 
+    def last_backup(self, vm: Vm) -> Kept | None:
+        """Those of a deleted VM count for the one that has taken its place."""
+        names = {backup.vm.id: backup.vm.name for backup in self.backups}
+        counting = [
+            backup
+            for backup in self.own_backups(vm)
+            if backup.vm.id == vm.id or self.heir(backup.vm.id, names[backup.vm.id]) is vm
+        ]
+        return counting[-1] if counting and self.has_target else None
+
     def keep(self, vm: Vm, id: str = "", reason: str | None = None) -> Kept:
         own = {backup.id for backup in self.backups if backup.vm.id == vm.id}
         return Kept(id, replace(vm), vm.descent.backups | own | {id}, reason)
 
     def add_backup(self, vm: Vm, id: str, schedule: str | None = None) -> Kept:
         self.backups.append(self.keep(vm, id, schedule))
+        self.backups[-1].made_by = self.founded.get(vm.project, 0.0)
         self.outline = [replace(vm) for vm in self.vms.values()]
         return self.backups[-1]
 
-    def remove(self, vm: Vm, *, trash: bool) -> None:
+    def _take_out(self, vm: Vm) -> None:
         del self.vms[vm.id]
+        if vm.descent.ancestors and vm.guest and not vm.was_copy:
+            self.lines.setdefault((vm.project, vm.guest), set()).add(vm.id)
+
+    def remove(self, vm: Vm, *, trash: bool) -> None:
+        for other in self.vms.values():
+            if other is not vm and other.node == vm.node and other.related("after") is vm:
+                dropped = replace(other.relations["after"], is_dropped=True)
+                other.relations = other.relations | {"after": dropped}
+        self._take_out(vm)
+        self.past_names.add(vm.name)
         self.trash += [self.keep(vm, reason="delete")] if trash else []
 
-    def heir(self, id: str, name: str) -> Vm | None:
-        """Return the VM that was restored in place of a deleted one."""
+    def successor(self, id: str, name: str) -> Vm | None:
+        """Return the VM that was restored from a deleted one, and gets its schedules."""
         if (namesake := self.named(name)) and id in (
             namesake.descent.ancestors or {namesake.guest}
         ):
             return namesake
-        beside = (vm for vm in self.vms.values() if vm.project == project_of(name))
-        heirs = [vm for vm in beside if vm.replaces(id)]
-        return heirs[0] if len(heirs) == 1 else None
+        near = (vm for vm in self.vms.values() if vm.project == project_of(name))
+        found = [vm for vm in near if vm.replaces(id)]
+        found = [vm for vm in found if id not in vm.descent.beside] or found
+        return found[0] if len(found) == 1 else None
+
+    def heir(self, id: str, name: str) -> Vm | None:
+        """Return the VM that others name in place of a deleted one. A copy needs its name for that."""
+        vm = None if id in self.vms or id in self.away else self.successor(id, name)
+        return vm if vm and (vm.name == name or id not in vm.descent.beside) else None
+
+    def may_exist(self, vm: Vm) -> bool:
+        """Return whether the VM of a backup or of the trash is here, away, or back already."""
+        return vm.id in self.vms or vm.id in self.away or bool(self.successor(vm.id, vm.name))
+
+    def rivals(self, vm: Vm, name: str) -> list[Vm]:
+        """Return the VMs of its node that keep a new VM like *vm*, called *name*, away."""
+        avoided = vm.references.get("away_from")
+        return [
+            other
+            for other in self.vms.values()
+            if other.node == vm.node
+            if (avoided and other.name == full(project_of(name), short(avoided.name)))
+            or ("away_from" in other.references and other.references["away_from"].name == name)
+        ]
+
+    def has_clash(self, vm: Vm) -> bool:
+        """Return whether a copy here has what *vm* would bring along, or had when it left."""
+        nics = [vm.nic, *([self.away[vm.id][0].nic] if vm.id in self.away else [])]
+        return any(
+            nic.mac == other.nic.mac
+            or (nic.address and nic.address == other.nic.address)
+            or (nic.port and nic.port == other.nic.port)
+            for nic in nics
+            for other in self.vms.values()
+        )
+
+    def follow_references(self, vm: Vm) -> None:
+        vm.relations = {key: self._followed(vm, value) for key, value in vm.relations.items()}
+        if peer := vm.peer:
+            id = peer.id.removeprefix(UNMATCHED) if peer.project == vm.project else peer.id
+            heir = self.heir(id, full(vm.project, short(peer.name)))
+            vm.peer = replace(heir) if heir else peer
+
+    def _followed(self, vm: Vm, reference: Reference) -> Reference:
+        """Once the two are in different projects, the short name means whichever VM has it."""
+        name, id = full(vm.project, short(reference.name)), reference.id
+        if reference.is_dropped:
+            other = self.heir(id, name)
+        else:
+            id = id if project_of(self.vms.get(id, reference).name) == vm.project else None
+            other = self.vms.get(id) or self.named(name) or (id and self.heir(id, name))
+        if other and not (other is vm and reference.is_dropped):
+            return Reference(other.name, other.id, reference.serial)
+        return replace(reference, name=name, id=id)
 
     def follow(self, named: dict[str, Named]) -> None:
         """Without an heir, any VM will do that was restored under the name."""
@@ -200,7 +379,7 @@ class Site:
                 entry.name = self.vms[id].name
             elif id in self.away:
                 continue
-            elif vm := self.heir(id, entry.name) or restored.get(entry.name):
+            elif vm := self.successor(id, entry.name) or restored.get(entry.name):
                 named.setdefault(vm.id, named.pop(id)).name = vm.name
 
     def ask_former_sender(self, vm: Vm, *, for_round: bool) -> None:
@@ -213,11 +392,19 @@ class Site:
             if (copy.vm.id, copy.state) == (vm.id, "unprotected") and not is_expected:
                 copy.state = "moved"
 
+    def port_at_arrival(self, vm: Vm) -> int:
+        """``default`` allows a partner no ports, and a VM that comes back gets its former NIC."""
+        former, went_to = self.away.get(vm.id, (None, None))
+        if went_to is vm.site:
+            return former.nic.port
+        return vm.nic.port if vm.project != "default" else 0
+
     def give(self, vm: Vm, to: Site, node: str, chosen: dict[str, str]) -> None:
         """By a switch, a promotion or a migration. *chosen* is the operator's map of pools."""
         holders, entry = self.holders(vm), self.protected[to].get(vm.id)
         pool_map = (entry.pool_map if entry else {}) | chosen
-        self.away[vm.id] = replace(self.vms.pop(vm.id)), to
+        self._take_out(vm)
+        self.away[vm.id] = replace(vm), to
         old = replace(vm, tags=()) if self.protects_tag else vm
         self.trash.append(self.keep(old, reason="fail-over"))
         for site in holders:
@@ -227,13 +414,11 @@ class Site:
         for named in self.protected.values():
             if vm.id in named and named[vm.id].is_way_back:
                 del named[vm.id]
+        vm.nic, vm.snapshots = replace(vm.nic, port=to.port_at_arrival(vm)), {}
         to.disowned.pop(vm.id, None)
         former, went_to = to.away.pop(vm.id, (None, None))
         former = former if went_to is self else None
-        vm.pools = {
-            disk: former.pools[disk] if former and pool not in chosen else pool_map.get(pool, pool)
-            for disk, pool in vm.pools.items()
-        }
+        vm.pools = _pools_at_arrival(vm, former, pool_map, chosen)
         known = former or Vm(vm.id, vm.name, to, node, {}, {})
         known.rename(vm.name)
         vm.descent, vm.former_names = known.descent, known.former_names
@@ -242,6 +427,22 @@ class Site:
         if to in holders and self not in to.holders(vm):
             back = {here: there for there, here in pool_map.items()}
             to.protected[self][vm.id] = Named(vm.name, True, back)
+
+
+def _pools_at_arrival(
+    vm: Vm, former: Vm | None, pool_map: dict[str, str], chosen: dict[str, str]
+) -> dict[str, str]:
+    """A disk that was added at the other site joins those with which it shares a pool there."""
+    left, joined = {}, {}
+    if former:
+        same = (d for d in vm.pools if vm.disk_ids.get(d) == former.disk_ids.get(d))
+        left = {disk: former.pools[disk] for disk in same if disk in former.pools}
+        joined = {vm.pools[disk]: left[disk] for disk in reversed(left)} | {vm.home: former.home}
+    pool_map = pool_map | joined | chosen
+    return {
+        disk: left[disk] if disk in left and pool not in chosen else pool_map.get(pool, pool)
+        for disk, pool in vm.pools.items()
+    }
 
 
 class Model:
@@ -259,6 +460,8 @@ class Model:
         for site in self.sites:
             for named in (site.scheduled, *site.protected.values()):
                 site.follow(named)
+            for vm in site.vms.values():
+                site.follow_references(vm)
         for site in self.sites:
             for (sender, id), copy in site.held.items():
                 if copy.state == "ok" and id not in sender.vms:

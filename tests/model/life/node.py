@@ -10,12 +10,13 @@ import sys
 from importlib import import_module
 
 from novacron.pacing.retry import RetryPolicy
-from tests.model.life.plants import PLANTS
+from tests.model.life.plants import NODE_PLANTS
 from tests.model.plants import _replace
 
 PAUSES = {
     "sites.pairing.channel.REDIAL": RetryPolicy(delay=0.25, max_delay=0.5),
     "sites.pairing.routes.WAIT_SECONDS": 0.5,
+    "nodes.renames.POLL_INTERVAL_SECONDS": 0.5,
     "backups.runner.POLL_INTERVAL_SECONDS": 1.0,
     "backups.schedule_follower.RESYNC_SECONDS": 2.0,
     "sites.protection.confirmations.INTERVAL_SECONDS": 2.0,
@@ -33,5 +34,5 @@ if __name__ == "__main__":
         module, _, name = path.rpartition(".")
         _replace(import_module(f"novacron.orchestration.{module}"), name, pause)
     for plant in sys.argv.pop(1).split():
-        PLANTS[plant]()
+        NODE_PLANTS[plant]()
     runpy.run_module("tests.model.cluster.node", run_name="__main__")

@@ -1,4 +1,8 @@
-"""Makes the calls of a step as some caller on some node, and compares everything afterwards."""
+"""Makes the calls of a step as some caller on some node, and compares everything afterwards.
+
+Each change is first tried as a dry run. What the step has ended or destroyed in the model must be
+exactly what the dry runs and the responses have named.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +11,22 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial, wraps
+from itertools import count
 from random import Random
 from typing import Any
 
 from tests.model.life.comparison import Comparison, Differences, differ, lasting
 from tests.model.life.model import PROJECTS, Model, Site, Vm, project_of, short
+from tests.model.life.promises import OUTCOMES, Loss, Moment
 from tests.model.life.world import ADMIN, LifeHost, World
 from tests.model.nodes import ApiError
+
+WITHOUT_PLAN = {"vm.clone", "backup.create", "backup.restore_all", "image.delete", "site.promote"}
+"""The actions that only add something, or that have another kind of dry run."""
+NOT_HEARD = "has not reported that it has given it away"
+"""This refusal ends by itself, and so perhaps between a dry run and its change."""
 
 
 class Operator:
@@ -24,6 +36,16 @@ class Operator:
         self.tally: Counter[str] = Counter()
         self.differences: set[str] = set()
         self._patience, self._keeps_going = patience, keeps_going
+        self.serials = count(1)
+        self.begin_step()
+
+    def begin_step(self) -> None:
+        self.named: dict[str, list[Loss]] = {"dry run": [], "output": []}
+        self.reader: str | None = None
+        """Who has made the step's first change, and so was told of the losses."""
+        self.has_plan = False
+        self.undone: list[Loss] = []
+        """What the step has ended, and has put back before its end."""
 
     def host(self, site: Site) -> LifeHost:
         return self.world.hosts[self.random.choice(site.nodes)]
@@ -41,7 +63,38 @@ class Operator:
 
         Raises ApiError if the call is refused or its task fails.
         """
-        host, began, caller = self.host(site), time.time(), how.get("caller", ADMIN)
+        host, caller, action = self.host(site), how.get("caller", ADMIN), audit["action"]
+        is_first, self.reader = self.reader is None, caller if self.reader is None else self.reader
+        if action in WITHOUT_PLAN:
+            return self._change(host, route, body, audit, how)[0]
+        dry_run = _dry_run(host, route, body, how)
+        if is_first:
+            self.expect_unchanged(site)
+        predicted, what = dry_run["refusal"], f"the refusal of {action}, by its dry run"
+        try:
+            result, plan = self._change(host, route, body, audit, how)
+        except ApiError as exc:
+            if not predicted and NOT_HEARD not in str(exc):
+                self.report([f"{what}: missing {exc}; {dry_run}"])
+            elif predicted and exc.code and NOT_HEARD not in f"{exc}{predicted}":
+                self.expect(what, [predicted["code"]], [exc.code])
+            raise
+        if predicted and NOT_HEARD not in str(predicted):
+            self.report([f"{what}: unexpected {predicted}"])
+        self.note_plan("dry run", dry_run)
+        self.note_plan("output", plan)
+        if action == "backup.replace":  # Only its task reads which disks the backup lacks.
+            disks = result["removed_disks"]
+            self.named["output"] += (
+                Loss(result["name"], result["id"], "trashes", "disk", d) for d in disks
+            )
+        return result
+
+    def _change(
+        self, host: LifeHost, route: str, body: Any, audit: dict[str, Any], how: dict[str, str]
+    ) -> tuple[Any, Any]:
+        """Return the result and the plan."""
+        began, caller = time.time(), how.get("caller", ADMIN)
         try:
             response = host.call(route, body, **how)
         except ApiError:
@@ -59,7 +112,52 @@ class Operator:
         self.wait_equal(partial(_audit, host, caller, began, facts))
         if task and task["state"] != "done":
             raise ApiError({**task["error"], "detail": task["error"]})
-        return task["result"] if task else response
+        if audit["action"] == "site.switch" and task["result"]["failed"]:
+            raise ApiError({"detail": task["result"]["failed"]})
+        return task["result"] if task else response, response.get("plan")
+
+    def note_plan(self, source: str, plan: Any) -> None:
+        """Nothing is down, so a plan must be complete."""
+        self.has_plan = True
+        if plan:
+            self.expect(f"what the {source} could not check", plan["unknown"], [])
+            losses = (Loss(*map(effect.get, Loss._fields)) for effect in plan["effects"])
+            self.named[source] += (
+                # A VM that has been to several sites may be awaited from any of them.
+                loss._replace(subject="") if loss.kind == "namesake" else loss
+                for loss in losses
+                if loss.outcome in OUTCOMES
+            )
+
+    def expect_named(self, losses: Iterable[Loss]) -> None:
+        """A member is told only of the project's VMs. Without a plan, a name is taken in silence."""
+        losses = (loss for loss in losses if self.has_plan or loss.kind != "namesake")
+        shown = [
+            loss
+            for loss in (*losses, *self.undone)
+            if self.reader in (None, ADMIN, project_of(loss.vm))
+        ]
+        self.report(
+            [
+                line
+                for source, named in self.named.items()
+                for line in differ(f"the losses that the {source} named", named, shown)
+            ]
+        )
+
+    def expect_unchanged(self, site: Site) -> None:
+        """After a dry run, and before the step has changed the model."""
+        host = self.host(site)
+        for part in self.comparisons[site].records():
+            self.wait_equal(lambda part=part: (f"after a dry run, {line}" for line in part(host)))
+
+    def observe(self) -> None:
+        """Learn what the model leaves to the product."""
+        for node, host in self.world.hosts.items():
+            records = host.records("machine")
+            for vm in (vm for vm in self.model.vms if vm.node == node and vm.id in records):
+                [nic], vm.home = records[vm.id]["nics"], records[vm.id]["pool"]
+                vm.nic = replace(vm.nic, mac=vm.nic.mac or nic["mac"], address=nic.get("ipv4"))
 
     def change(
         self,
@@ -114,17 +212,26 @@ class Operator:
             host.check_log()
 
 
+def _dry_run(host: LifeHost, route: str, body: Any, how: dict[str, str]) -> Any:
+    """If something that it names does not exist, it fails like the change."""
+    try:
+        return host.call(route.replace(" ", " plans/"), body, **how)
+    except ApiError as exc:
+        return {"refusal": {"code": exc.code, "what": str(exc)}, "effects": [], "unknown": []}
+
+
 def _audit(host: LifeHost, caller: str, since: float, expected: dict[str, Any]) -> Differences:
-    query = f"audit?limit=3&actor=token:{host.tokens[caller]['id']}&since={since - 0.001}"
+    query = f"audit?limit=6&actor=token:{host.tokens[caller]['id']}&since={since - 0.001}"
     query += f"&action={expected['action']}"
     wanted = [expected, {"action": expected["action"], "outcome": "started"}]
     records = ({**record["details"], **record} for record in host.get(query)["records"])
+    records = (record for record in records if record["action"] == expected["action"])
     shown = zip(records, [*wanted, expected], strict=False)  # A third record is one too many.
     found = [{key: row.get(key) for key in keys} for row, keys in shown]
     return differ("audit log", found, wanted)
 
 
-def step(action: Callable[..., Any]) -> Callable[..., Any]:
+def step(action: Callable[..., Any], *, names_losses: bool = True) -> Callable[..., Any]:
     """Mark a function that changes both the sites and the model, which must be equal afterwards."""
 
     @wraps(action)
@@ -134,13 +241,21 @@ def step(action: Callable[..., Any]) -> Callable[..., Any]:
         print(
             f"{operator.tally.total()}: {time.strftime('%T')} {action.__name__}", *words, flush=True
         )
-        began = time.time()
+        began, before = time.time(), Moment(operator.model)
+        operator.begin_step()
         result = action(operator, *arguments, **options)
+        operator.observe()
         operator.model.settle(began)
         operator.compare()
+        if names_losses:
+            operator.expect_named(before.losses_until(Moment(operator.model)))
         return result
 
     return take
+
+
+disaster = partial(step, names_losses=False)
+"""A step in which a host or a site is lost. No command causes that, so none can name its losses."""
 
 
 @contextmanager

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
 from typing import Any
+from unittest.mock import patch
 
 from tests.model.plants import _nothing, _replace
 
@@ -151,7 +153,81 @@ def repeated_takeover_alert() -> None:
     _replace(faults.FaultMetrics, "_update_vm_gauges", with_earlier)
 
 
-PLANTS = {
+def undo_strips_vm() -> None:
+    """A deleted VM leaves the trash as a copy: without fail-over, autostart, ports and its MAC."""
+    from novacron.orchestration.storage import trash_recovery
+
+    as_copy = trash_recovery.as_copy
+    _replace(trash_recovery, "without_taken", lambda vm, *_: (as_copy(vm, "")[0], []))
+
+
+def silent_project_move() -> None:
+    """A move to another project ends the copies at the second site, and does not say so."""
+    from novacron.orchestration.sites.protection.promises import CopyPromises
+
+    of = CopyPromises.of
+
+    async def in_present_project(self: Any, scene: Any, placed: Any) -> Any:
+        name = (scene.present(placed.spec.id) or placed).spec.name
+        spec = placed.spec.model_copy(update={"name": name})
+        return await of(self, scene, placed._replace(spec=spec))
+
+    _replace(CopyPromises, "of", in_present_project)
+
+
+def file_opens_port() -> AbstractContextManager[Any]:
+    """``vm show --yaml`` leaves out which ports are closed, and so ``apply`` opens them."""
+    from novacron.cli.declarative import vm_export
+
+    declarable = vm_export._declarable_firewall
+    return patch.object(
+        vm_export,
+        "_declarable_firewall",
+        lambda *given: declarable(*given) | {"closed_ports": None},
+    )
+
+
+def restore_takes_protected_disk() -> None:
+    """The restore of a snapshot detaches the later disks of a protected VM."""
+    from novacron.orchestration.host import admission, inventory
+
+    for module in (admission, inventory):
+        _replace(module, "check_keeps_disks", lambda before, after, action: None)
+
+
+def restart_stops_first() -> None:
+    """A restart stops the guest, and only then finds that it no longer fits."""
+    from novacron.orchestration.host.power import VmPower
+
+    _replace(VmPower, "check_start", _nothing)
+
+
+def inherited_backups() -> None:
+    """A backup belongs to whichever project has the name of the one that made it."""
+    from novacron.orchestration.backups.ownership import Owners
+    from novacron.parsing.project_names import project_of
+
+    _replace(Owners, "owner", lambda self, backup: project_of(backup.vm_name))
+
+
+def revived_schedules() -> None:
+    """``cluster restore`` returns each record as it was saved, and so a deleted schedule runs."""
+    from novacron.cluster.state.record_kinds import _Restore
+    from novacron.cluster.state.store import Put
+
+    _replace(_Restore, "put", lambda self, collection, key, decision: Put(key, self._saved[key]))
+
+
+def silent_on_target() -> None:
+    """``cluster restore`` does not say that the backup target is gone."""
+    from novacron.cluster.state.record_kinds import RecordKinds
+
+    _replace(RecordKinds, "lacking", lambda self, backup, live: [])
+
+
+CLIENT_PLANTS = {plant.__name__: plant for plant in (file_opens_port,)}
+"""The command line runs in the model's own process, so these last only for a block."""
+NODE_PLANTS = {
     plant.__name__: plant
     for plant in (
         prefix_before_name,
@@ -168,5 +244,13 @@ PLANTS = {
         third_site_promotes,
         counted_twice,
         repeated_takeover_alert,
+        undo_strips_vm,
+        silent_project_move,
+        restore_takes_protected_disk,
+        restart_stops_first,
+        inherited_backups,
+        revived_schedules,
+        silent_on_target,
     )
 }
+PLANTS = [*NODE_PLANTS, *CLIENT_PLANTS]

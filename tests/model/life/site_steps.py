@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from tests.model.life.model import TAG, Copy, Named, Site, Vm
-from tests.model.life.operators import Operator, name_taken, refused_for, step
+from tests.model.life.operators import NOT_HEARD, Operator, disaster, name_taken, refused_for, step
 from tests.model.life.vm_steps import send_rounds
 from tests.model.life.world import ADMIN
 from tests.model.nodes import ApiError, wait_for
@@ -36,17 +36,18 @@ def unprotect(operator: Operator, vm: Vm, at: Site) -> None:
 
 
 @step
-def protect_tag(operator: Operator, site: Site, to: Site) -> None:
+def protect_tag(operator: Operator, site: Site, to: Site, project: str | None = None) -> None:
     request = {"site": to.name, "protection": "tagged", "tags": [TAG], **_POLICY}
+    request |= {"project": project} if project else {}
     operator.call(site, "POST site-protections", request, audit={"action": "site.protect"})
-    site.protects_tag.add(to)
+    site.protects_tag[to] = project
 
 
 @step
 def unprotect_tag(operator: Operator, site: Site, at: Site) -> None:
-    request = {"site": at.name, "tags": [TAG]}
+    request = {"site": at.name, "protection": "tagged"}
     operator.call(site, "POST site-protections/remove", request, audit={"action": "site.unprotect"})
-    site.protects_tag.remove(at)
+    del site.protects_tag[at]
 
 
 @step
@@ -62,7 +63,9 @@ def discard(operator: Operator, site: Site, copy: Copy) -> None:
 def _check_notes(operator: Operator, to: Site, result: Any, *vms: Vm) -> None:
     ending = {f"to site {at} stop" for vm in vms for at in vm.site.holders(vm) if at is not to}
     ending |= {f"{vm.name} gets no backups" for vm in vms if vm.site.schedules(vm)}
-    said = re.findall(r"to site \w+ stop|[\w-]+ gets no backups", str(result))
+    if any(vm.nic.port not in (0, to.port_at_arrival(vm)) for vm in vms):
+        ending.add("published ports")
+    said = re.findall(r"to site \w+ stop|[\w-]+ gets no backups|published ports", str(result))
     operator.expect("what ends", {*said}, ending)
 
 
@@ -73,7 +76,7 @@ def _once_heard(call: Callable[[], Any]) -> Any:
         try:
             return call()
         except ApiError as exc:
-            if "has not reported that it has given it away" not in str(exc):
+            if NOT_HEARD not in str(exc):
                 raise
             return None
 
@@ -87,8 +90,6 @@ def switch(operator: Operator, to: Site, *vms: Vm) -> None:
     with refused_for(*(name_taken(to, name) for name in names)):
         route, audit = f"POST sites/{to}/switch", {"action": "site.switch", "vms": names}
         result = _once_heard(lambda: operator.call(site, route, {"vms": names}, audit=audit))
-        if result["failed"]:
-            raise ApiError({"detail": result["failed"]})
         rows = {row["id"]: row for row in result["vms"]}
         operator.expect("site switch", rows, [vm.id for vm in vms])
         _check_notes(operator, to, result, *vms)
@@ -106,10 +107,13 @@ def migrate_to_site(operator: Operator, vm: Vm, to: Site, node: str) -> None:
         vm.site.give(vm, to, node, {})
 
 
-@step
+@disaster
 def promote(operator: Operator, lost: Site, *orders: tuple[Site, dict[str, Any]]) -> None:
     """While *lost* is cut off, each site promotes what its request selects. No VM may come twice."""
     arrivals: Arrivals = {}
+    for vm in lost.vms.values():
+        if vm.relations or vm.peer:  # They follow other VMs without a round.
+            send_rounds(operator, vm)
     with operator.world.sites[lost.name].cut_off():
         for site, request in orders:
             operator.world.sites[site.name].wait_without(lost.name)

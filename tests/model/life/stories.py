@@ -2,8 +2,16 @@
 
 from __future__ import annotations
 
-from tests.model.life import backup_steps, project_steps, site_steps, vm_steps
-from tests.model.life.model import OWN, SHARED, TAG
+from tests.model.life import (
+    backup_steps,
+    disk_steps,
+    project_steps,
+    record_steps,
+    setting_steps,
+    site_steps,
+    vm_steps,
+)
+from tests.model.life.model import BACKEND, OWN, SHARED, TAG
 from tests.model.life.operators import Operator
 
 
@@ -122,8 +130,75 @@ def second_restore(operator: Operator) -> None:
 
 def lost_host(operator: Operator) -> None:
     vm = vm_steps.create(operator, operator.model.sites[0], "shop_web", "node-c", SHARED)
+    setting_steps.configure(operator, vm, on_node_loss="restart")
     vm_steps.fail_over(operator, vm)
     vm_steps.migrate(operator, vm, "node-c")
+
+
+def undo(operator: Operator) -> None:
+    main = operator.model.sites[0]
+    vm = vm_steps.create(operator, main, "sql", "node-a", SHARED, network=BACKEND)
+    other = vm_steps.create(operator, main, "crm", "node-a", OWN, network=BACKEND)
+    setting_steps.configure(operator, vm, on_node_loss="restart", autostart="always")
+    setting_steps.publish(operator, vm)
+    setting_steps.relate(operator, other, "after", vm)
+    setting_steps.allow_peer(operator, other, vm)
+    vm_steps.delete(operator, vm, trash=True)
+    backup_steps.restore_from_trash(operator, main.trash[-1], "sql")
+    vm_steps.migrate(operator, other, "node-b")
+
+
+def tag_of_project(operator: Operator) -> None:
+    _, dr, third = operator.model.sites
+    vm = vm_steps.create(operator, dr, "shop_pay", "node-d", OWN)
+    vm_steps.tag(operator, vm, TAG)
+    site_steps.protect_tag(operator, dr, third, "shop")
+    vm_steps.move_to_project(operator, vm, "blog_pay")
+
+
+def printed_file(operator: Operator) -> None:
+    vm = vm_steps.create(operator, operator.model.sites[1], "ldap", "node-d", OWN, network=BACKEND)
+    setting_steps.publish(operator, vm)
+    setting_steps.close_port(operator, vm)
+    project_steps.print_file(operator, vm)
+    vm_steps.delete(operator, vm)
+    project_steps.apply_printed(operator, vm, "base")
+
+
+def protected_disk(operator: Operator) -> None:
+    vm = vm_steps.create(operator, operator.model.sites[1], "files", "node-d", OWN)
+    name = disk_steps.snapshot(operator, vm)
+    disk_steps.add_disk(operator, vm, OWN)
+    setting_steps.configure(operator, vm, protect=True)
+    disk_steps.restore_snapshot(operator, vm, name)
+
+
+def advised_restart(operator: Operator) -> None:
+    dr = operator.model.sites[1]
+    vms = (vm_steps.create(operator, dr, name, "node-d", OWN) for name in ("big", "small"))
+    setting_steps.outgrow(operator, *vms)
+
+
+def later_team(operator: Operator) -> None:
+    main = operator.model.sites[0]
+    vm = vm_steps.create(operator, main, "blog_payroll", "node-a", OWN)
+    backup = backup_steps.back_up(operator, vm)
+    vm_steps.delete(operator, vm)
+    project_steps.replace_project(operator, main, "blog")
+    backup_steps.claim(operator, backup)
+
+
+def restored_records(operator: Operator) -> None:
+    dr = operator.model.sites[1]
+    backup_steps.back_up(operator, vm_steps.create(operator, dr, "shop_news", "node-d", OWN))
+    saved = record_steps.save_records(operator, dr)
+    for name in sorted(dr.all_schedules):
+        record_steps.delete_schedule(operator, dr, name)
+    record_steps.remove_target(operator, dr)
+    record_steps.restore_records(operator, saved)
+    record_steps.add_target(operator, dr)
+    for name in sorted(dr.paused):
+        record_steps.resume_schedule(operator, dr, name)
 
 
 STORIES = {
@@ -131,6 +206,7 @@ STORIES = {
     for story in (
         names,
         new_team,
+        later_team,
         backups,
         lost_site,
         successor,
@@ -141,5 +217,11 @@ STORIES = {
         renamed_in_file,
         second_restore,
         lost_host,
+        undo,
+        tag_of_project,
+        printed_file,
+        protected_disk,
+        advised_restart,
+        restored_records,
     )
 }

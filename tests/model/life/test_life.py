@@ -27,12 +27,20 @@ FOUND_BY = {
     "third_site_promotes": ("lost_site", r"site promote: expected \[\]"),
     "counted_twice": ("lost_host", "nodes: unexpected"),
     "repeated_takeover_alert": ("lost_host", "alerts: unexpected"),
+    "undo_strips_vm": ("undo", "settings of sql: missing .'on_node_loss', 'restart'"),
+    "silent_project_move": ("tag_of_project", "the output named: missing .*site_copy"),
+    "file_opens_port": ("printed_file", "its port is open"),
+    "restore_takes_protected_disk": ("protected_disk", "not refused.*is protected"),
+    "restart_stops_first": ("advised_restart", "refusal of vm.restart, by its dry run: missing"),
+    "inherited_backups": ("later_team", "backup list for blog: unexpected"),
+    "revived_schedules": ("restored_records", "backup schedule: unexpected.*False"),
+    "silent_on_target": ("restored_records", "lacking: missing 'vault'"),
 }
 
 
 def test_three_sites_equal_the_model_after_each_step_of_a_few_lives() -> None:
     with episode(seed=1) as operator:
-        for story in ("names", "new_team", "backups"):
+        for story in ("names", "new_team", "backups", "undo"):
             STORIES[story](operator)
 
 
@@ -44,7 +52,7 @@ def test_three_sites_equal_the_model_in_all_stories() -> None:
 @soak_only
 @pytest.mark.timeout(4 * 3600)
 def test_three_sites_equal_the_model_for_2000_steps_on_a_fresh_seed() -> None:
-    assert main(["--steps=2000"]) == 0
+    assert main(["--steps=2000", "--jobs=2"]) == 0
 
 
 @soak_only

@@ -9,17 +9,18 @@ from typing import Any
 from tests.model.disk_bytes import BLOCK_BYTES, Content, content_of, write_file
 from tests.model.life.contents import disk_files
 from tests.model.life.model import (
+    BACKEND,
     DISK_BYTES,
     IMAGES,
-    SHARED,
+    USER,
     Copy,
+    Nic,
     Site,
     Vm,
-    full,
     project_of,
     short,
 )
-from tests.model.life.operators import Operator, name_taken, refused_for, step
+from tests.model.life.operators import Operator, disaster, name_taken, refused_for, step
 from tests.model.life.world import ADMIN
 from tests.model.nodes import wait_for
 from tests.trials import faults
@@ -63,17 +64,29 @@ def send_rounds(operator: Operator, vm: Vm) -> None:
 
 @step
 def create(
-    operator: Operator, site: Site, name: str, node: str, *pools: str, image: str = "base"
+    operator: Operator,
+    site: Site,
+    name: str,
+    node: str,
+    *pools: str,
+    image: str = "base",
+    network: str = USER,
 ) -> Vm | None:
     """A second pool gets a second disk."""
     caller = operator.caller(name)
     request = {"name": typed(name, caller), "image": typed(image), "pool": pools[0]}
     request |= {"memory_bytes": MEMORY_BYTES, "start": False}
-    with refused_for(name_taken(site, name)):
+    if network == BACKEND:
+        # Far from the addresses that the sites choose, so that it is free at each of them.
+        address = "10.20.{}.{}".format(*divmod(1000 + next(operator.serials), 256))
+        request["nics"] = [{"network": typed(BACKEND), "ips": [address]}]
+    disks = {"root": content_of(IMAGES[image])}
+    vm = Vm("", name, site, node, disks, {"root": pools[0]}, nic=Nic(network))
+    with refused_for(name_taken(site, name), site.rivals(vm, name) and "anti-affinity"):
         audit = {"action": "vm.create", "name": name}
         result = operator.call(site, "POST vms", request, audit=audit, caller=caller, node=node)
-        id, disks = result["vm"]["id"], {"root": content_of(IMAGES[image])}
-        vm = site.vms[id] = Vm(id, name, site, node, disks, {"root": pools[0]})
+        vm.id = result["vm"]["id"]
+        site.vms[vm.id] = vm
         for pool in pools[1:]:
             disk = {"name": "data", "size_bytes": DISK_BYTES, "pool": pool}
             operator.change(vm, "vm.disk.add", "POST vms/{}/disks", disk)
@@ -96,13 +109,12 @@ def tag(operator: Operator, vm: Vm, *tags: str) -> None:
 
 
 def _rename(operator: Operator, vm: Vm, name: str) -> None:
-    caller, schedules = operator.caller(vm.name, name), vm.site.schedules(vm)
+    caller = operator.caller(vm.name, name)
     with refused_for(name_taken(vm.site, name), *_unshared(operator, vm, name)):
         request = {"name": typed(name, caller)}
-        view = operator.change(vm, "vm.edit", "PATCH vms/{}", request, caller, new_name=name)
+        operator.change(vm, "vm.edit", "PATCH vms/{}", request, caller, new_name=name)
+        vm.site.past_names.add(vm.name)
         vm.rename(name)
-        said = [schedule for schedule in schedules if schedule in str(view.get("notes"))]
-        operator.expect("the schedules that end", said, {*schedules} - {*vm.site.schedules(vm)})
 
 
 @step
@@ -116,13 +128,6 @@ def move_to_project(operator: Operator, vm: Vm, name: str) -> None:
 
 
 @step
-def move_disk(operator: Operator, vm: Vm, disk: str, pool: str) -> None:
-    operator.change(vm, "vm.disk.move", f"POST vms/{{}}/disks/{disk}/move", {"pool": pool})
-    vm.pools = vm.pools | {disk: pool}
-    send_rounds(operator, vm)
-
-
-@step
 def migrate(operator: Operator, vm: Vm, node: str) -> None:
     operator.change(vm, "vm.migrate", "POST vms/{}/migrate", {"to": node}, ADMIN)
     vm.node, vm.taken_at = node, 0.0
@@ -131,48 +136,34 @@ def migrate(operator: Operator, vm: Vm, node: str) -> None:
 @step
 def clone(operator: Operator, vm: Vm, name: str) -> Vm | None:
     caller = operator.caller(vm.name, name)
-    with refused_for(name_taken(vm.site, name), *_unshared(operator, vm, name)):
+    copy = Vm("", name, vm.site, vm.node, vm.disks, vm.pools, vm.tags, home=vm.home)
+    copy.settings, copy.relations = replace(vm.settings, protect=False), vm.references
+    copy.nic = Nic(vm.nic.network, is_closed=vm.nic.is_closed)
+    copy.peer, copy.rule_serial = vm.peer, vm.rule_serial
+    causes = copy.why_unfit(), vm.site.rivals(copy, name) and "anti-affinity"
+    with refused_for(name_taken(vm.site, name), *_unshared(operator, vm, name), *causes):
         request = {"name": typed(name, caller)}
         result = operator.change(
             vm, "vm.clone", "POST vms/{}/clone", request, caller, new_name=name
         )
-        id = result["vm"]["id"]
-        vm.site.vms[id] = Vm(id, name, vm.site, vm.node, vm.disks, vm.pools, vm.tags)
+        copy.id = result["vm"]["id"]
+        vm.site.vms[copy.id] = copy
     return vm.site.named(name)
 
 
 @step
 def delete(operator: Operator, vm: Vm, *, trash: bool = False) -> None:
-    operator.change(vm, "vm.delete", f"DELETE vms/{{}}?trash={str(trash).lower()}")
-    vm.site.remove(vm, trash=trash)
+    with refused_for(vm.settings.protect and "is protected"):
+        operator.change(vm, "vm.delete", f"DELETE vms/{{}}?trash={str(trash).lower()}")
+        vm.site.remove(vm, trash=trash)
 
 
-@step
-def allow_peer(operator: Operator, vm: Vm, peer: Vm) -> None:
-    """Both are in a guest network only while the rule is set, since the model has no addresses."""
-    name = full(vm.project, "net")
-    network = {"name": name, "subnets": ["10.20.0.0/24"], "encryption": "off", "nat": False}
-    operator.call(vm.site, "POST networks", network, audit={"action": "network.create"})
-    for member in (peer, vm):
-        operator.change(member, "vm.nic.add", "POST vms/{}/nics", {"network": name})
-    rules = [{"traffic": "icmp", "peer": short(peer.name)}]
-    operator.change(vm, "vm.firewall.edit", "PATCH vms/{}/firewall", {"rules": rules})
-    for member in (peer, vm):
-        operator.change(member, "vm.nic.remove", f"DELETE vms/{{}}/nics/{name}")
-    hosts = operator.world.sites[vm.site.name].hosts
-    wait_for(lambda: not any(host.get(f"networks/{name}")["nic_count"] for host in hosts))
-    operator.call(vm.site, f"DELETE networks/{name}", audit={"action": "network.delete"})
-    vm.peer = replace(peer)
-    send_rounds(operator, vm)
-
-
-def can_fail_over(operator: Operator, vm: Vm) -> bool:
-    return {*vm.pools.values(), operator.record(vm)["pool"]} == {SHARED}
-
-
-@step
+@disaster
 def fail_over(operator: Operator, vm: Vm) -> None:
-    """The VM runs for this. Lists and counts are also compared while its host is off."""
+    """The VM runs for this. Lists and counts are also compared while its host is off.
+
+    No other VM of that host may have fail-over or autostart.
+    """
     cluster, victim = operator.world.sites[vm.site.name], operator.world.hosts[vm.node]
     others, comparison = cluster.without([victim]), operator.comparisons[vm.site]
 
@@ -186,7 +177,6 @@ def fail_over(operator: Operator, vm: Vm) -> None:
             (row for row in listed if (row["id"], row["state"]) == (vm.id, "running")), None
         )
 
-    operator.change(vm, "vm.edit", "PATCH vms/{}", {"on_node_loss": "restart"})
     operator.change(vm, "vm.start", "POST vms/{}/start", {})
     wait_for(lambda: not operator.view(vm)["exposed"])
     wait_for(would_restart)
@@ -201,5 +191,4 @@ def fail_over(operator: Operator, vm: Vm) -> None:
     wait_for(cluster.is_whole)
     operator.world.wait_connected()
     wait_for(lambda: vm.id not in victim.records("machine"))
-    operator.change(vm, "vm.edit", "PATCH vms/{}", {"on_node_loss": "wait"})
     send_rounds(operator, vm)

@@ -1,4 +1,4 @@
-"""Three paired sites, each with two pools, two projects, shared images and a backup target."""
+"""Three paired sites, each with two pools, two projects, shared images, a network and a target."""
 
 from __future__ import annotations
 
@@ -13,11 +13,23 @@ from pathlib import Path
 from typing import Any
 
 from bench.lab.netns import Lab, run
-from tests.model.life.model import HOSTS, IMAGES, OWN, POOLS, PROJECTS, SHARED, SHARES, TAG
+from tests.model.life.model import (
+    BACKEND,
+    HOSTS,
+    IMAGES,
+    OWN,
+    POOLS,
+    PROJECTS,
+    SHARED,
+    SHARES,
+    TAG,
+    TARGET,
+    USER,
+)
 from tests.model.mounts import mount_tmpfs
 from tests.model.nodes import ApiError, Node, wait_for
 from tests.model.sites.world import SiteHost
-from tests.model.vault import TARGET, Vault
+from tests.model.vault import Vault
 from tests.trials.site import Site, boot
 from tests.vm.backups.repositories import PASSWORD, quick_repository
 from tests.waiting import DEADLINE
@@ -27,7 +39,7 @@ ADMIN = ""
 GRANTS = {
     "storage_bytes": 2**36,
     "pools": POOLS,
-    "networks": ["user"],
+    "networks": [USER, BACKEND],
     "projects": ["default", *PROJECTS],
     "may_start": True,
 }
@@ -139,15 +151,21 @@ class Cluster(Site):
     def furnish(self) -> None:
         wait_for(self.is_whole)
         self.import_image("base")
+        network = {"name": BACKEND, "subnets": ["10.20.0.0/16"], "encryption": "off", "nat": False}
+        self.first.call("POST networks", network)
         for project in PROJECTS:
             self.create_project(project)
-        target = {"name": TARGET, "location": str(self.vault.repository), "password": PASSWORD}
-        self.first.call("POST backup-targets", target)
+        self.add_target()
         for covers in ({"name": "tagged", "tags": [TAG]}, {"name": "shop_all", "all": True}):
             self.first.call("POST backup-schedules", {"target": TARGET, "at": "02:00", **covers})
 
+    def add_target(self) -> None:
+        target = {"name": TARGET, "location": str(self.vault.repository), "password": PASSWORD}
+        self.first.call("POST backup-targets", target)
+
     def create_project(self, name: str) -> None:
-        settings = {"name": name, "images": SHARES[name], "allows": ["user-network"]}
+        settings = {"name": name, "images": SHARES[name], "networks": [BACKEND]}
+        settings["allows"] = ["user-network", "ports", "delete-backups"]
         self.first.call("POST projects", settings)
         for host in self.hosts:
             host.add_member(name)
