@@ -108,6 +108,11 @@ class MigrationSource:
             vms={vm.id: PlacedVm(vm, node.id, node.name)}, refine=with_destination
         )
 
+    async def check_departure(self, params: MigrateVm, site: SiteTarget) -> None:
+        """Raise what :meth:`migrate` would refuse a migration to another *site* with."""
+        await self._checked(params, drained=False, site=site)
+        check_may_run(Migrate, self._inventory.get(params.vm))
+
     async def _checked(
         self, params: MigrateVm, *, drained: bool, site: SiteTarget | None
     ) -> tuple[Migrate, str]:

@@ -77,7 +77,10 @@ class Departures:
         await self.hearing.primaries.cluster.load()
         site = self.sites.pairing(request.site)
         change = change_of_departure([vm], site, restarts=request.offline)
-        return change._replace(check=partial(self.plan, request))
+        return change._replace(check=partial(self._check, request))
+
+    async def _check(self, request: MigrateVmToSite) -> None:
+        await self.source.check_departure(*await self._resolve(request))
 
     async def _resolve(self, request: MigrateVmToSite) -> tuple[MigrateVm, SiteTarget]:
         vm = self.host.inventory.get(request.vm)

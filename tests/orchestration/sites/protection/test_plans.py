@@ -29,6 +29,11 @@ async def planned(node, method, path, **body):
 async def test_what_ends_with_a_protection_a_grant_a_copy_or_a_pairing(tmp_path):
     async with sites(tmp_path) as ([main], [dr]):
         await create(main, "db")
+        for site in (main, dr):
+            await create(site, "web")
+        taken = await main.call("POST", "plans/vms/web/site-migration", site="dr", to="dr-1")
+        assert "web already exists" in taken["refusal"]["why"]
+
         protection = {"site": "dr", "vms": ["db"]}
         begun = {("db", "begins", "site_copy", "dr")}
         assert await planned(main, "POST", "site-protections", **protection) == begun
