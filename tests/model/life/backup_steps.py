@@ -222,11 +222,6 @@ def restore_all(operator: Operator, site: Site) -> None:
         new = _add_restored(operator, wanted[old.name], old.name, by_plan=True)
         if old.id in site.scheduled:
             site.scheduled[new.id] = site.scheduled.pop(old.id)
-        for backup in site.own_backups(new):  # An administrator has put it into the later project.
-            is_given = (
-                backup.vm.project == new.project and backup.made_by == wanted[old.name].made_by
-            )
-            backup.is_unowned &= not is_given
 
 
 def _take_from_trash(

@@ -300,6 +300,7 @@ class Choices:
         """Undo a restore, perhaps. The model keeps no entry of an existing VM for longer."""
         trash = vm.site.trash
         if trash and trash[-1].reason == "restore" and self._maybe():
+            vm_steps.write(self._operator, vm)  # Or there may be nothing to keep in the trash.
             backup_steps.undo_restore(self._operator, vm, trash[-1])
         if trash and trash[-1].reason in ("restore", "disk-remove"):
             backup_steps.purge(self._operator, trash[-1])

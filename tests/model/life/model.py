@@ -173,10 +173,8 @@ class Kept:
     """The schedule of a backup, or why it is in the trash."""
     was_restored: bool = field(default=False, repr=False)
     """For an entry that has left the trash."""
-    made_by: float = field(default=0.0, repr=False)
-    """When the project that made the backup was founded."""
     is_unowned: bool = field(default=False, repr=False)
-    """That project is gone, and so the backup is the administrators'."""
+    """The project that made the backup is gone, and so it is the administrators'."""
 
     def is_for(self, project: str) -> bool:
         """Return whether a member of *project* may use the backup; without one, an administrator."""
@@ -292,7 +290,6 @@ class Site:
 
     def add_backup(self, vm: Vm, id: str, schedule: str | None = None) -> Kept:
         self.backups.append(self.keep(vm, id, schedule))
-        self.backups[-1].made_by = self.founded.get(vm.project, 0.0)
         self.outline = [replace(vm) for vm in self.vms.values()]
         return self.backups[-1]
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from tests.model.life.model import TAG, Copy, Named, Site, Vm
 from tests.model.life.operators import NOT_HEARD, Operator, disaster, name_taken, refused_for, step
+from tests.model.life.promises import Loss
 from tests.model.life.vm_steps import send_rounds
 from tests.model.life.world import ADMIN
 from tests.model.nodes import ApiError, wait_for
@@ -58,6 +59,8 @@ def discard(operator: Operator, site: Site, copy: Copy) -> None:
     route = f"DELETE site-copies/{vm.name if is_unique else vm.id}?site={vm.site}"
     operator.call(site, route, audit={"action": "site.discard", "name": vm.name, "id": vm.id})
     del site.held[vm.site, vm.id]
+    if copy.state == "ok":
+        operator.undone.append(Loss(vm.name, vm.id, "destroys", "stored_copy", vm.site.name))
 
 
 def _check_notes(operator: Operator, to: Site, result: Any, *vms: Vm) -> None:
