@@ -30,7 +30,7 @@ _TARGET = f"backup-targets/{TARGET}"
 def _inherit(vm: Vm, old: Vm, *, is_from_trash: bool, may_exist: bool) -> None:
     """Give *vm* all that *old* had, but for what its original or another VM may be using."""
     vm.settings, vm.relations, vm.nic = old.settings, old.relations, old.nic
-    vm.peer, vm.rule_serial, vm.was_copy = old.peer, old.rule_serial, old.was_copy or may_exist
+    vm.peer, vm.rule_serial = old.peer, old.rule_serial
     if is_from_trash:
         vm.snapshots, vm.disk_ids = old.snapshots, old.disk_ids
     else:

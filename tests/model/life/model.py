@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
 from tests.model.disk_bytes import BLOCK_BYTES, Content
@@ -118,7 +119,6 @@ class Vm:
     rollbacks: int = 0
     home: str = ""
     """The pool of its other files, which the product chooses."""
-    was_copy: bool = False
 
     @property
     def project(self) -> str:
@@ -199,6 +199,15 @@ class Copy:
     """The latest round cannot have begun earlier."""
     state: str = "ok"
     """ok, locked, or why it has ended."""
+
+
+def _successor(vms: Iterable[Vm], id: str, name: str, *, by_copies: bool = False) -> Vm | None:
+    near = [vm for vm in vms if vm.project == project_of(name)]
+    named = [vm for vm in near if vm.name == name and id in (vm.descent.ancestors or {vm.guest})]
+    same_guest = [vm for vm in near if vm.replaces(id)]
+    returned = [vm for vm in same_guest if id not in vm.descent.beside]
+    found = named or returned or (same_guest if by_copies else [])
+    return found[0] if len(found) == 1 else None
 
 
 class Site:
@@ -295,7 +304,9 @@ class Site:
 
     def _take_out(self, vm: Vm) -> None:
         del self.vms[vm.id]
-        if vm.descent.ancestors and vm.guest and not vm.was_copy:
+        ancestors, beside = vm.descent.ancestors, vm.descent.beside
+        is_copy = vm.guest in beside if vm.guest in ancestors else bool(beside)
+        if ancestors and vm.guest and not is_copy:
             self.lines.setdefault((vm.project, vm.guest), set()).add(vm.id)
 
     def remove(self, vm: Vm, *, trash: bool) -> None:
@@ -309,23 +320,18 @@ class Site:
 
     def successor(self, id: str, name: str) -> Vm | None:
         """Return the VM that was restored from a deleted one, and gets its schedules."""
-        if (namesake := self.named(name)) and id in (
-            namesake.descent.ancestors or {namesake.guest}
-        ):
-            return namesake
-        near = (vm for vm in self.vms.values() if vm.project == project_of(name))
-        found = [vm for vm in near if vm.replaces(id)]
-        found = [vm for vm in found if id not in vm.descent.beside] or found
-        return found[0] if len(found) == 1 else None
+        return _successor(self.vms.values(), id, name, by_copies=True)
 
     def heir(self, id: str, name: str) -> Vm | None:
         """Return the VM that others name in place of a deleted one. A copy needs its name for that."""
-        vm = None if id in self.vms or id in self.away else self.successor(id, name)
-        return vm if vm and (vm.name == name or id not in vm.descent.beside) else None
+        is_deleted = id not in self.vms and id not in self.away
+        return _successor(self.vms.values(), id, name) if is_deleted else None
 
     def may_exist(self, vm: Vm) -> bool:
-        """Return whether the VM of a backup or of the trash is here, away, or back already."""
-        return vm.id in self.vms or vm.id in self.away or bool(self.successor(vm.id, vm.name))
+        """Return whether the VM of a backup or of the trash, or else its heir, is here or away."""
+        left = [left for left, _ in self.away.values() if left.descent.ancestors]
+        heir = self.heir(vm.id, vm.name) or _successor(left, vm.id, vm.name)
+        return vm.id in self.vms or vm.id in self.away or bool(heir)
 
     def rivals(self, vm: Vm, name: str) -> list[Vm]:
         """Return the VMs of its node that keep a new VM like *vm*, called *name*, away."""
