@@ -78,6 +78,17 @@ def change_of_removal(
     ]
     endings += [
         Ending(
+            one.name,
+            id,
+            "vm",
+            "",
+            f"node {node.name}, and stays down until `novacron vm recover {one.name}`",
+        )
+        for id, one in own.items()
+        if not (one.obstacle or one.fails_over)
+    ]
+    endings += [
+        Ending(
             one.name, "", "stored_copy", one.site, f"its copy from site {one.site} on {node.name}"
         )
         for one in copies
