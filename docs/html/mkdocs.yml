@@ -42,6 +42,7 @@ nav:
       - guide/virtual-machines.md
       - guide/command-line.md
       - guide/dry-runs.md
+      - guide/checking-vms.md
       - guide/web-page.md
       - guide/hosts-in-the-page.md
       - guide/images.md
