@@ -797,6 +797,7 @@ type RebalanceMove struct {
 }
 
 type RebalanceResult struct {
+	Plan       *Plan           `json:"plan,omitzero"`
 	Moves      []RebalanceMove `json:"moves"`
 	Refused    []string        `json:"refused"`
 	Hosts      []PlannedLoad   `json:"hosts,omitzero"`
