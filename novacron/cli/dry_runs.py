@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from novacron.cli.client_errors import NodeRefusedError
 from novacron.cli.losses import losses_of
@@ -21,10 +21,13 @@ if TYPE_CHECKING:
     from argparse import Namespace
 
     from novacron import responses
-    from novacron.cli.client import NodeClient
 
 Item = TypeVar("Item")
 Response = TypeVar("Response")
+
+
+class _Planner(Protocol):
+    def plan(self, method: str, path: str, body: object = None) -> responses.Plan: ...
 
 
 class ChangeWithheld(BaseException):
@@ -79,7 +82,7 @@ def print_refusals(plans: Iterable[responses.Plan]) -> int:
 
 
 def plan_or_unknown(
-    client: NodeClient, method: str, path: str, body: object = None
+    client: _Planner, method: str, path: str, body: object = None
 ) -> responses.Plan:
     """Return the plan of a call, for a command that also works without one."""
     try:

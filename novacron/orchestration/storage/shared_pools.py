@@ -76,9 +76,9 @@ class CheckResponse(PeerMessage):
     problem: str = ""
 
 
-def _restore(restore: Restore, name: str, pool: SharedPool) -> Decision:
-    what = f"shared pool {name} at {pool.path}" if pool.id else f"the removal of pool {name}"
-    return Decision(pool, Note(what))
+def _restore(restore: Restore, name: str, saved: SharedPool) -> Decision:
+    what = f"shared pool {name} at {saved.path}" if saved.id else f"the removal of pool {name}"
+    return Decision(saved, Note(what))
 
 
 SHARED_POOLS: Final = Collection("shared-pools", SharedPool, Saved(_restore))

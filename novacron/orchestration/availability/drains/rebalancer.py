@@ -93,7 +93,7 @@ class Rebalancer:
             "hosts": plan.hosts_to_json(),
             "overloaded": list(plan.overloads(refused).values()),
         }
-        return described, {VmId(move.vm): move.target for move in moves}
+        return described, {move.vm: move.target for move in moves}
 
     async def unchecked_destinations(self, request: Rebalance) -> dict[VmId, Node]:
         """Return where a rebalance would migrate VMs if no node refuses one."""

@@ -19,6 +19,7 @@ from novacron.placement.load import Load
 from novacron.placement.moves import Placed
 from novacron.record import Record
 from novacron.tasks.kinds import holding_of
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -27,7 +28,7 @@ _UNREPORTED: Final = VmFacts(hold="is on a node that reports no loads")
 
 
 class RunningVm(Record):
-    id: str
+    id: VmId
     node: str  # its id
     listed: responses.VmSummary
     facts: VmFacts

@@ -37,7 +37,7 @@ DryRun = Callable[[str, MigrateVm], Awaitable["responses.MovePlan"]]
 
 
 class PlannedMigration(Record):
-    vm: str
+    vm: VmId
     name: str
     source: Node
     target: Node
@@ -139,7 +139,7 @@ class Plan:
         while step := await trio.to_thread.run_sync(lambda: self._planner.next_step(without={})):
             source, target = (self._hosts[index] for index in (step.placed.host, step.to))
             id = self._vms[step.placed.need.name, source.id].id
-            destinations[VmId(id)] = Node(target.id, target.name)
+            destinations[id] = Node(target.id, target.name)
             self._planner.apply(step)
         return destinations
 
