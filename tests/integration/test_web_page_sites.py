@@ -116,6 +116,8 @@ def move_out_of_a_schedule(browser: Browser, main: LocalNode) -> None:
     browser.wait_for_text("No protection covers this VM")
     browser.click("Edit")
     submit(browser, "Save", {"Name": "default_spare"})
+    browser.wait_for_text("shop_spare loses its backups by schedule shop_own", "dialog")
+    browser.click("Save anyway")
     dismiss(browser, "spare loses its backups by schedule shop_own")
     visit(browser, "Audit log")
     browser.wait_for_text("shop_spare to spare", "main")
