@@ -49,7 +49,7 @@ class Change:
     project: str = DEFAULT_PROJECT
     """The one in which :attr:`name` is meant."""
     creation: Mapping[str, Any] | None = None
-    """As much of a new VM's request as a node can judge before the file's other steps."""
+    """A new VM's request, without its references to the file's other new VMs."""
     hardware_edits: list[str] = field(default_factory=list)
     """The fields of a running VM's edit that may have to wait for a restart."""
     plan: responses.Plan | None = None

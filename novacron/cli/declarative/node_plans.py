@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from novacron.cli.calls import quote_segment
@@ -27,6 +27,7 @@ from novacron.cli.declarative.vm_creation import without_vms
 from novacron.cli.dry_runs import unknown_plan
 from novacron.cli.losses import LOSSES, without_obvious
 from novacron.cli.output.plans import merged
+from novacron.cli.vm.nic_options import USER_NETWORK
 from novacron.errors import ApiError
 from novacron.vm.errors import (
     ProjectQuotaError,
@@ -69,15 +70,16 @@ class NodePlans:
         self._may_free_room = any(_MAY_FREE_ROOM.fullmatch(_route(call)) for call in calls)
         self._helpful_steps = sum(map(_may_help, calls)) + len(self._absent)
         is_alone = not (any(map(_may_help, calls)) or self._cluster.project_differs)
+        changed = {one.name for one in changes if one.kind == "network" and one.action != "none"}
+        stable = {USER_NETWORK, *self._cluster.networks} - changed
         for change in changes:
             if change.creation is None:
                 continue
             wanted = self._site.vms[change.name.lower()]
             path = f"nodes/{quote_segment(wanted['node'])}/vms" if "node" in wanted else "vms"
+            request = change.creation if is_alone else _with_plain_nics(change.creation, stable)
             # These may need a NIC, which the request may lack.
-            body = {
-                k: one for k, one in change.creation.items() if k not in ("ready", "boot_order")
-            }
+            body = {k: one for k, one in request.items() if k not in ("ready", "boot_order")}
             call = Call("POST", path, body | {"start": wanted["state"] == "running"})
             if (refusal := self._plan(change, call)) is None:
                 continue
@@ -88,10 +90,12 @@ class NodePlans:
 
     def plan_steps(self, plan: Plan) -> None:
         """Plan the calls for what exists already. The :attr:`Plan.changes` are in their order."""
-        early = [*plan.first_steps, *plan.address_moves]
+        early = [*plan.address_moves]
         early += [(one, call) for one in plan.changes for call in one.releases]
         early += [(one, call) for one in plan.changes if one.is_deleted for call in one.calls]
         earlier = Counter(id(one) for one, call in early if _may_help(call))
+        # These always help: even a firewall's new rules let a network be deleted.
+        earlier.update(id(one) for one, _ in plan.first_steps)
         for change in plan.changes:
             for call in _lasting_releases(change):
                 self._plan_step(change, call, earlier, counted=1)
@@ -236,6 +240,16 @@ class NodePlans:
             f"; {refusal['remedy']}" if refusal["remedy"] and "--" not in refusal["remedy"] else ""
         )
         site.report(line, f"{change.name}: {_cause(refusal)}{remedy}")
+
+
+def _with_plain_nics(request: View, networks: Collection[str]) -> View:
+    """Keep only the NICs on *networks*, without the addresses and ports that others may still hold."""
+    named = [nic.get("network", USER_NETWORK) for nic in request.get("nics", ())]
+    kept = [name for name in named if name in networks]
+    if named and not kept:
+        kept = [USER_NETWORK]  # Or the node would judge the default network, which may be full.
+    nics = [] if "bridge" in request else [{"network": name} for name in kept]
+    return {**request, "nics": nics, "publish": [], "host_loopback": False}
 
 
 def _lasting_releases(change: Change) -> Iterator[Call]:

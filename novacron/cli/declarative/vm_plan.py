@@ -83,7 +83,8 @@ class _Planner:
         for field in IMAGE_KINDS.keys() & wanted.keys():
             self._check_image(wanted.line_of(field), wanted[field], IMAGE_KINDS[field])
         if len(self._site.problems) == before:
-            request = self._request_for_now(wanted)
+            absent = self._site.vms.keys() - self._cluster.vms.keys()
+            request = create_request(wanted.name, without_vms(wanted, absent))
             with contextlib.suppress(NodeDeniedError):  # A viewer may still see the difference.
                 if not self._cluster.project_differs:
                     self._check_placement(wanted, request)
@@ -164,19 +165,12 @@ class _Planner:
         elif image["kind"] != kind:
             self._site.report(line, f"image {reference} is of kind {image['kind']}, not {kind}")
 
-    def _request_for_now(self, wanted: Entry) -> View:
-        """Return the request for a new VM, without what the file has yet to create or change."""
+    def _check_placement(self, wanted: Entry, request: View) -> None:
+        """Ask the scheduler, leaving out what the file has yet to create or change."""
         cluster = self._cluster
-        request = create_request(
-            wanted.name, without_vms(wanted, self._site.vms.keys() - cluster.vms)
-        )
         # Others may have yet to release its addresses and ports.
         if self._site.networks or self._site.prunes or self._site.vms.keys() & cluster.vms:
-            request |= {"nics": [], "publish": [], "host_loopback": False}
-        return request
-
-    def _check_placement(self, wanted: Entry, request: View) -> None:
-        cluster = self._cluster
+            request = {**request, "nics": [], "publish": [], "host_loopback": False}
         node = f"nodes/{quote_segment(wanted['node'])}/" if "node" in wanted else ""
         try:
             placement: responses.Placement = cluster.send(Call("POST", f"{node}vms/plan", request))

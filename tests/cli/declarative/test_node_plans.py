@@ -78,3 +78,25 @@ async def test_the_nodes_plan_a_file(tmp_path):
 
     async with real_cluster(tmp_path) as cluster:
         await in_thread(check, cluster)
+
+
+async def test_a_refusal_that_the_file_avoids_does_not_stop_it(tmp_path):
+    def check(cluster):
+        networks = {"small": {"subnets": ["10.21.0.0/29"], "default": True}}
+        full = {f"vm{number}": SMALL for number in range(5)}
+        cluster.apply({"networks": networks, "vms": full})
+        error = cluster.attempt({"vms": {"vm0": SMALL, "extra": SMALL}}, "--dry-run").error
+        assert "no free address" in error.why
+
+        networks = {"front": {"subnets": ["10.22.0.0/24"]}, "back": {"subnets": ["10.23.0.0/24"]}}
+        plain = SMALL | {"nics": ["front"], "firewall": {"rules": []}}
+        web = plain | {"firewall": {"rules": ["allow tcp:80 from network:back"]}}
+        cluster.apply({"name": "shop", "networks": networks, "vms": {"web": web}})
+        cluster.apply({"name": "shop", "vms": {"web": web, "db": plain}}, "--dry-run")
+
+        del networks["back"]
+        cluster.apply({"name": "shop", "networks": networks, "vms": {"web": plain}}, *PRUNE)
+        assert cluster.names("networks") == ["front", "small"]
+
+    async with real_cluster(tmp_path) as cluster:
+        await in_thread(check, cluster)
