@@ -29,6 +29,7 @@ from novacron.cli.losses import LOSSES, without_obvious
 from novacron.cli.output.plans import merged
 from novacron.cli.vm.nic_options import USER_NETWORK
 from novacron.errors import ApiError
+from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import (
     ProjectQuotaError,
     VmCapacityError,
@@ -39,6 +40,8 @@ from novacron.vm.errors import (
 if TYPE_CHECKING:
     from novacron import responses
 
+MAX_WASTED_SECONDS: Final = hang_timeout(30.0)
+"""The time for all incomplete plans of a file. Without a quorum, each step's takes seconds."""
 _FREES_NOTHING: Final = re.compile(
     r"PATCH vms/[^/]+/(disks/.*|firewall)|POST vms/[^/]+/start|POST backup-schedules"
 )
@@ -60,7 +63,9 @@ class NodePlans:
         self._said: set[tuple[str, str]] = set()
         self._may_free_room = False
         self._helpful_steps = 0
-        self._can_ask = True
+        self._no_plan: responses.Plan | None = None
+        """Stands in for every further plan, once the nodes are no longer asked."""
+        self._wasted_seconds = 0.0
         self.unknown: dict[str, None] = {}
         """What the nodes could not check, in order."""
 
@@ -160,9 +165,6 @@ class NodePlans:
         plan = self._ask(call)
         self.unknown |= dict.fromkeys(plan["unknown"])
         change.plan = merged([change.plan or merged([]), {**plan, "refusal": None}])
-        if change.is_deleted and change.kind == "VM":
-            disks = [one["subject"] for one in plan["effects"] if one["kind"] == "disk"]
-            change.differences[:0] = [f"disks to the trash: {', '.join(disks)}"] if disks else []
         if change.hardware_edits and re.fullmatch("PATCH vms/[^/]+", _route(call)):
             self._note_restart(change, call, plan)
         effects = [
@@ -176,23 +178,37 @@ class NodePlans:
 
     def _note_restart(self, change: Change, call: Call, plan: responses.Plan) -> None:
         """Say when the running guest gets those settings that usually need a restart."""
-        if not self._can_ask or plan["refusal"]:
-            return
         fields, body = change.hardware_edits, call.body or {}
+        if not (_needs_restart(plan) or _is_immediate(plan)):
+            names = ", ".join(keys.VM[one].name for one in fields)
+            change.notes.insert(0, f"may wait for the next restart: {names}")
+            return
         waiting = [*fields] if _needs_restart(plan) else []
         if len(waiting) > 1:
             alone = {one: self._ask(call._replace(body={one: body[one]})) for one in fields}
-            waiting = [one for one in fields if alone[one]["refusal"] or _needs_restart(alone[one])]
+            waiting = [one for one in fields if not _is_immediate(alone[one])]
         at_once = [one for one in fields if one not in waiting]
         change.notes[:0] = [
-            f"{when}: {', '.join(keys.VM[one].name for one in names)}"
-            for when, names in (("without a restart", at_once), ("from the next restart", waiting))
-            if names
+            f"{when}: {', '.join(keys.VM[one].name for one in edits)}"
+            for when, edits in (("without a restart", at_once), ("from the next restart", waiting))
+            if edits
         ]
 
     def _ask(self, call: Call) -> responses.Plan:
-        if not self._can_ask:
-            return merged([])
+        if self._no_plan is not None:
+            return self._no_plan
+        began = time.monotonic()
+        plan = self._request(call)
+        self._wasted_seconds += time.monotonic() - began if plan["unknown"] else 0
+        if self._no_plan is None and self._wasted_seconds > MAX_WASTED_SECONDS:
+            self._stop_asking("later steps were not planned: the nodes took too long to answer")
+        return plan
+
+    def _stop_asking(self, why: str) -> responses.Plan:
+        self._no_plan = {**merged([]), "unknown": [why]}
+        return self._no_plan
+
+    def _request(self, call: Call) -> responses.Plan:
         try:
             return _without_outage(self._cluster.plan(call))
         except (NodeRefusedError, ResourceMissingError) as error:
@@ -207,9 +223,8 @@ class NodePlans:
             return {**merged([]), "refusal": refusal}
         except (CannotPlanError, NodeDeniedError) as error:
             # An older node, or a viewer, who may still see the difference.
-            self._can_ask = False
             why = error.why or error.what
-            return {**merged([]), "unknown": [f"the node made no plan of these changes: {why}"]}
+            return self._stop_asking(f"the node made no plan of these changes: {why}")
         except ApiError as error:
             return unknown_plan(error)
 
@@ -269,6 +284,11 @@ def _may_help(call: Call) -> bool:
 
 def _needs_restart(plan: responses.Plan) -> bool:
     return any(one["outcome"] == "needs_restart" for one in plan["effects"])
+
+
+def _is_immediate(plan: responses.Plan) -> bool:
+    """A plan that is incomplete lacks the effect too."""
+    return not (_needs_restart(plan) or plan["refusal"] or plan["unknown"])
 
 
 def _without_outage(plan: responses.Plan) -> responses.Plan:

@@ -83,6 +83,9 @@ class Pruning:
         if self._site.problems:
             return
         view = self._cluster.planned_view(vm["id"])
+        # Not from the node's plan: an older node makes none, and a viewer gets none.
+        if disks := [one["name"] for one in view["disks"] if one["kind"] == "disk"]:
+            change.differences.append(f"disks to the trash: {', '.join(disks)}")
         if vm["state"] != "stopped":
             change.differences.append("state: running -> stopped")
             change.releases.append(Call("POST", f"vms/{vm['id']}/stop", {}))

@@ -6,7 +6,8 @@ from unittest.mock import patch
 import pytest
 
 from novacron.cli.client import NodeClient
-from novacron.cli.client_errors import CannotPlanError
+from novacron.cli.client_errors import CannotPlanError, NodeBusyError
+from novacron.cli.declarative import node_plans
 from tests.cli.declarative.real_cluster import in_thread, real_cluster
 
 pytestmark = pytest.mark.slow
@@ -65,6 +66,18 @@ def an_older_node_applies_the_file_without_a_plan(cluster):
         shown = cluster.apply(site(web={"tags": []}), *PRUNE)
     assert (plan.call_count, cluster.names("vms")) == (1, ["web"])
     assert "unknown: the node made no plan of these changes: too old" in shown
+    assert "- VM db\n    disks to the trash: root\n" in shown
+
+
+def nodes_that_cannot_plan_are_not_asked_for_every_step(cluster):
+    error = NodeBusyError("no quorum")
+    with (
+        patch.object(NodeClient, "plan", side_effect=error) as plan,
+        patch.object(node_plans, "MAX_WASTED_SECONDS", 0),
+    ):
+        shown = cluster.apply(site(db={"cpus": 2}, web={"cpus": 2}), "--dry-run")
+    assert plan.call_count == 1
+    assert "unknown: no quorum\nunknown: later steps were not planned" in shown
 
 
 async def test_the_nodes_plan_a_file(tmp_path):
@@ -74,6 +87,7 @@ async def test_the_nodes_plan_a_file(tmp_path):
         a_refusal_comes_before_the_pruning(cluster)
         room_is_checked_unless_earlier_steps_may_free_it(cluster)
         what_a_node_lacks_stops_no_other_step(cluster)
+        nodes_that_cannot_plan_are_not_asked_for_every_step(cluster)
         an_older_node_applies_the_file_without_a_plan(cluster)
 
     async with real_cluster(tmp_path) as cluster:

@@ -1,7 +1,11 @@
 """The plan announces a restart only for a size that the running guest cannot get."""
 
+from unittest.mock import patch
+
 import pytest
 
+from novacron.cli.client import NodeClient
+from novacron.cli.client_errors import CannotPlanError, NodeBusyError
 from novacron.data_directory import DataDirectory
 from novacron.units import MIB
 from tests.cli.declarative.real_cluster import in_thread, real_cluster
@@ -25,6 +29,10 @@ def grow_by_files(cluster):
     shown = cluster.apply(site(cpus=3, memory="320M", max_memory="none"), "--dry-run")
     assert "(without a restart: memory)" in shown
     assert "(from the next restart: cpus, max_memory)" in shown
+    for error in (CannotPlanError("too old"), NodeBusyError("its node is silent")):
+        with patch.object(NodeClient, "plan", side_effect=error):
+            shown = cluster.apply(site(cpus=3), "--dry-run")
+        assert "(may wait for the next restart: cpus)" in shown
     assert "below the VM's memory" in cluster.attempt(site(max_memory="128M"), "--dry-run").shown
 
 
