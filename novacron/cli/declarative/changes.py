@@ -93,6 +93,7 @@ class Change:
         shown = ("kind", "name", "action", "differences", "refused", "notes", "begun", "done")
         return {name: getattr(self, name) for name in shown} | {
             "name": self.full_name,
+            "losses": [one["text"] for one in self.losses],
             "plan": self.plan,
         }
 

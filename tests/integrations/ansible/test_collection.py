@@ -74,13 +74,14 @@ def test_a_member_checks_applies_and_prunes_and_no_secret_shows(ansible, node):
     spy.chmod(0o700)
     member = {"token": "{{ token }}", "address": node.page, "executable": str(spy)}
     web = VM | {"user_data": "{{ data }}"}
-    first = {"name": "shop", "vms": {"web": web, "db": VM}}
+    first = {"name": "shop", "vms": {"web": web, "db": VM | {"autostart": "always"}}}
     second = {"name": "shop", "vms": {"web": web | {"memory": "128M"}}}
     results = ansible.play(
         {
             "checked": apply(definition=first, check_mode=True, **member),
             "created": apply(definition=first, **member),
             "again": apply(definition=first, **member),
+            "warned": apply(definition=second, prune=True, check_mode=True, **member),
             "pruned": apply(definition=second, prune=True, **member),
         },
         *("--diff", "-vvv", "-e", "@vault.json"),
@@ -89,6 +90,9 @@ def test_a_member_checks_applies_and_prunes_and_no_secret_shows(ansible, node):
     assert changes(results["created"]) == [("create", f"shop_{n}", True) for n in ("web", "db")]
     assert changes(results["again"]) == []
     assert [one["name"] for one in results["again"]["resources"]] == ["shop_web", "shop_db"]
+    [loss] = results["warned"]["resources"][0]["losses"]
+    assert "shop_db loses" in loss
+    assert f"[WARNING]: {loss}" in ansible.output
     assert changes(results["pruned"]) == [("delete", "shop_db", True), ("update", "shop_web", True)]
     assert "~ VM shop_web\n    memory: 64M -> 128M\n" in ansible.output
     assert "user_data: (not shown)" in ansible.output

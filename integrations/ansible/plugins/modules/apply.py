@@ -120,6 +120,13 @@ resources:
       description: Remarks, such as that a change waits for a restart.
       type: list
       elements: str
+    losses:
+      description: What VMs lose by the action, such as their backups. Each is also a warning of the task.
+      type: list
+      elements: str
+    plan:
+      description: The nodes' whole plan of the action, if they have made one.
+      type: dict
     begun:
       description: Whether a part of the action has taken effect, or may have.
       type: bool
@@ -238,6 +245,10 @@ def main() -> None:
         result["diff"] = {"prepared": "".join(map(_as_diff, shown))}
     if status != 0:
         module.fail_json(msg=error or f"novacron apply ended with status {status}", **result)
+    # A real run has printed them itself, and an earlier release knows none.
+    for resource in resources if module.check_mode else ():
+        for loss in resource.get("losses", ()):
+            module.warn(loss)
     for line in error.splitlines():
         module.warn(line)
     module.exit_json(**result)
