@@ -31,7 +31,6 @@ _ASKED_FOR: Final = {
     r"DELETE trash/[^/]+": "trash_entry",
     r"DELETE backup-targets/[^/]+/backups/[^/]+": "stored_backup",
     r"DELETE (site-copies|replicas)/[^/]+": "stored_copy",
-    r"DELETE cluster/nodes/[^/]+": "vm stored_copy",
     r"POST pools/[^/]+/give-up": "vm disk snapshot",
     r"POST (sites/[^/]+/switch|vms/[^/]+/site-migration)": "vm",
 }
@@ -41,8 +40,15 @@ _SAID_BY_NOTES: Final = {
     "disk": r"^detached disks: (\S+, )*{subject}(,|$)",
     "disk_content": r"^in the trash until |discarded its former state",
     "firmware": r"^in the trash until .*: the earlier firmware",
+    "vm": r"^{vm} (was lost with the node|can be recovered)|not failed over: (\S+, )*{vm}(,|$)",
+    "stored_copy": r"^It held the copy of {vm};",
 }
 """By kind, the words in which responses named a loss before there were plans, and still do."""
+_NEVER_UNDONE: Final = ("node.drain", "cluster.rebalance")
+"""If these tasks fail, the VMs that they have migrated stay, and so does a cordon."""
+_PARTLY_MADE: Final = (
+    "the change is incomplete, so not all of this may apply; `novacron vm check` shows what holds"
+)
 
 
 class Losses:
@@ -52,14 +58,17 @@ class Losses:
         self._plans: dict[object, responses.Plan] = {}  # By the id of its task, if it has one.
         self._printed: list[str] = []
         self._new_vms: set[str] = set()
+        self._is_partly_made = False
 
     def add(self, method: str, path: str, plan: responses.Plan, task_id: str | None) -> None:
         effects = without_obvious(method, path, plan["effects"])
         self._plans[task_id or object()] = {**plan, "effects": effects}
 
-    def note_ended(self, task: responses.Task) -> None:
-        """A task that fails undoes its steps, and its error says what remains."""
-        if task["state"] != "done":
+    def note_failed(self, task: responses.Task) -> None:
+        """Most tasks undo their steps then. One that counts as done has failed only in part."""
+        if task["state"] == "done" or task["kind"] in _NEVER_UNDONE:
+            self._is_partly_made |= task["id"] in self._plans
+        else:
             self._plans.pop(task["id"], None)
 
     def note_new(self, vm_id: str) -> None:
@@ -90,8 +99,11 @@ class Losses:
         plan = merged(self._plans.values())
         printed = "\n".join(self._printed)
         effects = [one for one in plan["effects"] if one["vm_id"] not in self._new_vms]
-        effects = [one for one in _lasting(effects) if not _is_said(one, printed)]
+        lines = {*self._printed}  # A long apply file has too many to search the text for each.
+        effects = [one for one in _lasting(effects) if cell(one["text"]) not in lines]
+        effects = [one for one in effects if not _is_said(one, printed)]
         warnings = [*summed_up(effects)]
+        warnings += [_PARTLY_MADE] if effects and self._is_partly_made else []
         warnings += omitted_lines(plan)
         warnings += [line for line in map(cell, plan["unknown"]) if line not in printed]
         notes = [] if only_warnings else [*map(cell, plan["notes"])]
@@ -128,5 +140,6 @@ def _lasting(effects: Iterable[responses.PlanEffect]) -> Iterator[responses.Plan
 def _is_said(effect: responses.PlanEffect, printed: str) -> bool:
     if re.search(rf"(?<![\w.-]){re.escape(cell(effect['text']))}$", printed, re.MULTILINE):
         return True
-    pattern = _SAID_BY_NOTES.get(effect["kind"], "").format(subject=re.escape(effect["subject"]))
+    names = {"vm": re.escape(effect["vm"]), "subject": re.escape(effect["subject"])}
+    pattern = _SAID_BY_NOTES.get(effect["kind"], "").format_map(names)
     return bool(pattern and effect["outcome"] in _GRAVE and re.search(f"(?m){pattern}", printed))

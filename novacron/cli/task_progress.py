@@ -95,7 +95,8 @@ class TaskRunner:
                 ) from error
         self.progress.close()
         self.ended.append(task)
-        losses_of(self._args).note_ended(task)
+        if not succeeded(task):
+            losses_of(self._args).note_failed(task)
         return task
 
     def run(

@@ -54,6 +54,40 @@ def test_a_task_that_fails_has_lost_nothing(command: Run, rest: Answers) -> None
     assert (status, "loses" in err) == (1, False)
 
 
+@pytest.mark.parametrize(
+    ("line", "ending"),
+    [
+        ("node drain", {"kind": "node.drain", "state": "failed"}),
+        ("rebalance", {"kind": "cluster.rebalance", "state": "cancelled"}),
+        ("rebalance", {"kind": "cluster.rebalance", "state": "done", "result": {"failed": ["x"]}}),
+    ],
+)
+def test_migrations_that_fail_in_part_name_what_may_be_lost(
+    command: Run, rest: Answers, line: str, ending: dict[str, Any]
+) -> None:
+    plan = plan_of(effect("web", "ends", "failover", "loses fail-over"))
+    rest.otherwise = (202, {"task": task_view(**ending), "plan": plan})
+    status, _, err = command(*line.split(), "--json")
+    loss, doubt = err.splitlines()
+    assert (status, loss) == (1, "novacron: warning: web loses fail-over")
+    assert "not all of this may apply" in doubt
+
+
+def test_what_goes_with_a_removed_node_is_named_once_also_if_quiet(
+    command: Run, rest: Answers
+) -> None:
+    plan = plan_of(
+        effect("db", "ends", "vm", "loses node c, and no other can run it"),
+        effect("web", "ends", "stored_copy", "loses its copy from site dr on c", "dr"),
+    )
+    fates = [{"name": "db", "fate": "lost", "why": "local disks"}]
+    removed = {"node_id": "c0", "name": "c", "vms": ["db"], "fates": fates, "plan": plan}
+    rest.otherwise = (200, removed | {"lost_copies": [{"name": "web", "site": "dr"}]})
+    assert command("node", "remove", "c")[2] == ""
+    err = command("node", "remove", "c", "-q")[2]
+    assert err.splitlines() == [f"novacron: warning: {one['text']}" for one in plan["effects"]]
+
+
 def test_a_disk_is_named_if_the_command_is_about_something_else(
     command: Run, rest: Answers
 ) -> None:
