@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, Self, cast
 
 from novacron.cli.client import NodeClient
 from novacron.cli.client_errors import (
+    NodeBusyError,
     NodeNotRunningError,
     NodeUnreachableError,
     OutcomeUnknownError,
 )
 from novacron.cli.dry_runs import ChangeWithheld, try_each
-from novacron.cli.follower import RetryingClient
+from novacron.cli.follower import POLL_INTERVAL_SECONDS, RetryingClient
 from novacron.cli.losses import losses_of
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import format_seconds, format_size
@@ -93,6 +94,10 @@ class TaskRunner:
                     why=f"{error.what}: {error.why}",
                     remedy=f"when the node is reachable again, run `novacron task watch {id}`",
                 ) from error
+            except NodeBusyError as error:
+                if error.key != "api.rate_limit":
+                    raise
+                time.sleep(POLL_INTERVAL_SECONDS)  # The task goes on, so the command does too.
         self.progress.close()
         self.ended.append(task)
         if not succeeded(task):

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from novacron.cli.client import NodeClient
+from novacron.cli.client_errors import NodeBusyError
 from tests.cli.conftest import Answers
 from tests.cli.test_calls import API, Run
 from tests.cli.test_calls import command as command
@@ -144,3 +147,12 @@ def test_a_promise_that_a_later_step_renews_is_shown_with_its_new_terms(
     ]
     err = command("vm", "pause", "web", "web")[2]
     assert err.splitlines() == [f"novacron: warning: {one['text']}" for one in (ended, renewed)]
+
+
+def test_the_rate_limit_does_not_end_the_wait_for_a_task(command: Run, rest: Answers) -> None:
+    """The dry runs of a long apply file use the limit up just before its first task."""
+    rest.otherwise = (202, {"task": task_view(), "plan": DELETION})
+    polls = [NodeBusyError("slow down", key="api.rate_limit"), task_view(state="done", version=2)]
+    with patch.object(NodeClient, "get", side_effect=polls):
+        status, _, err = command("vm", "delete", "web", "-q")
+    assert (status, err) == (0, WARNINGS)
