@@ -5,10 +5,14 @@ from __future__ import annotations
 import argparse
 import re
 import sys
+from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from novacron.cli.calls import quote_segment
 from novacron.cli.client import NodeClient
+from novacron.cli.dry_runs import plan_or_unknown, print_refusals, show_before_question
+from novacron.cli.output.plans import plan_lines
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.result import can_ask, confirmed, print_result
 from novacron.cli.output.tables import cell
@@ -46,12 +50,18 @@ def cancel_import(runner: TaskRunner, args: argparse.Namespace) -> int:
         raise ArgumentError("--cancel takes one VM", remedy="cancel one import after another")
     vm = _find_vm(runner.client, args.file)
     preview: responses.ImportCancellation = runner.client.get(f"vms/{quote_segment(vm)}/import", "")
+    # By id, in case the name has meanwhile passed to another VM.
+    keeping = f"vms/{quote_segment(preview['id'])}/import"
+    discarding = f"{keeping}?discard_writes=true"
+    ask_plan = partial(plan_or_unknown, runner.client, "DELETE", discarding)
     if args.dry_run:
         text = f"would {'end' if preview['trial'] else 'cancel'} {_subject(preview)}"
-        return print_result(args, preview, [text, _format_writes(preview)])
-    discards = args.yes or (preview["has_written"] and _confirm_loss(args, preview))
-    # By id, in case the name has meanwhile passed to another VM.
-    path = f"vms/{quote_segment(preview['id'])}/import" + "?discard_writes=true" * discards
+        plan = ask_plan()
+        lines = [text, _format_writes(preview), *plan_lines(plan)]
+        print_result(args, {**preview, "plan": plan}, lines)
+        return print_refusals([plan])
+    discards = args.yes or (preview["has_written"] and _confirm_loss(args, preview, ask_plan))
+    path = discarding if discards else keeping
     return runner.run([lambda client: client.delete(path)], _format_cancelled)
 
 
@@ -70,13 +80,18 @@ def _find_vm(client: NodeClient, text: str) -> str:
     return found[0]
 
 
-def _confirm_loss(args: argparse.Namespace, preview: responses.ImportCancellation) -> bool:
+def _confirm_loss(
+    args: argparse.Namespace,
+    preview: responses.ImportCancellation,
+    ask_plan: Callable[[], responses.Plan],
+) -> bool:
     """Return whether writes are to be discarded; raise ArgumentError if the person has not agreed."""
     if preview["trial"]:
         return False  # The node discards those of a trial unasked.
     what, writes = f"{_subject(preview)} was not cancelled", _format_writes(preview)
     if not can_ask(args):
         raise ArgumentError(what, why=writes, remedy="add --yes to discard that")
+    show_before_question(args, ask_plan())
     print(writes, file=sys.stderr)
     if not confirmed(f"Delete {cell(preview['name'])}, and discard that?"):
         raise ArgumentError(what, remedy="copy what you need out of the guest first")

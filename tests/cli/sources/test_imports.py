@@ -23,6 +23,7 @@ from tests.cli.sources.responses import (
     planned_vm,
     source,
 )
+from tests.cli.test_losses import DELETION
 from tests.cli.vm.stand_in import TASK, VM, ends, task_view
 from tests.cli.vm.terminal import Terminal
 
@@ -160,8 +161,11 @@ def test_a_cancellation_discards_writes_only_when_told_to(command: Command, rest
     rest.by_path[f"{API}/vms/shop/import"] = (200, cancellation())
     status, _, err = command("vm import shop --cancel")
     assert (status, "has written 3.0 MiB" in err) == (1, True)
-    assert "3.0 MiB" in command("vm import shop --cancel --yes --dry-run")[1]
-    assert rest.deleted == []
+    planned = f"{API}/plans/vms/{VM}/import?discard_writes=true"
+    rest.by_path[planned] = (200, DELETION)
+    status, out, _ = command("vm import shop --cancel --yes --dry-run")
+    assert (status, "3.0 MiB" in out, "web loses fail-over" in out) == (0, True, True)
+    assert rest.deleted == [planned]
 
     ends(rest, f"{CANCEL}?discard_writes=true", result=cancellation(written_bytes=2**22))
     status, out, _ = command("vm import shop --cancel --yes")
