@@ -106,10 +106,13 @@ def test_a_failed_task_says_why_and_whether_it_has_changed_anything(ansible, nod
     with socket.create_server(("127.0.0.1", 0)) as taken:
         # The VM can be created, but not started.
         blocked = VM | {"state": "running", "publish": f"127.0.0.1:{taken.getsockname()[1]}:80"}
-        (ansible.home / "site.yaml").write_text(yaml.dump({"vms": {"blocked": blocked}}))
+        # Other steps could free a port, so with them the node's refusal does not stop the file.
+        site = {"projects": {"other": {}}, "vms": {"blocked": blocked, "later": VM}}
+        (ansible.home / "site.yaml").write_text(yaml.dump(site))
         invalid = {"vms": {"a": VM | {"cpus": "many"}, "b": VM | {"user_data": "key: hunter2"}}}
         results = ansible.play(
             {
+                "refused": apply(definition={"vms": {"blocked": blocked}}, fails=True),
                 "midway": apply(path="site.yaml", fails=True),
                 "at_once": apply(path="site.yaml", fails=True),
                 "invalid": apply(definition=invalid, fails=True),
@@ -118,8 +121,12 @@ def test_a_failed_task_says_why_and_whether_it_has_changed_anything(ansible, nod
             }
         )
     assert all(one["failed"] for one in results.values())
-    assert changes(results.pop("midway")) == [("create", "blocked", False)]
+    assert changes(results.pop("midway")) == [
+        ("create", "other", True),
+        ("create", "blocked", False),
+    ]
     assert not any(map(changes, results.values()))
+    assert "nothing was changed" in results["refused"]["msg"]
     assert "stopped at VM blocked" in results["at_once"]["msg"]
     assert "definition.vms.a.cpus: " in results["invalid"]["msg"]
     assert "definition.vms.b.user_data: " in results["invalid"]["msg"]
