@@ -128,7 +128,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         await nursery.start(self._server.serve, listener)
         nursery.start_soon(self._measure_event_loop_lag)
         self._node.publish_address("metrics", address)
-        if self._access is not None:
+        if self._access is not None and self._access.available:
             self._peers = serve_on_demand(self._access.peers, ["alert.try"], self._load_trials)
             self._trials = None
         if settings.tracing.endpoint:

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from novacron.cli.backups.commands import _whole_listing
+from novacron.cli.backups.commands import with_whole_listing
 from novacron.cli.backups.schedules import parse_time_of_day, parse_weekdays
 from novacron.cli.backups.targets import read_secret
 from novacron.cli.client import NodeClient
@@ -43,7 +43,7 @@ def test_a_listing_is_repeated_only_while_it_gets_further():
         for kind in (ListingIncompleteError, VmUnresponsiveError)
     )
     client = Mock(get=Mock(side_effect=[further, further, {"backups": []}, further, stuck]))
-    assert _whole_listing(client, "path") == {"backups": []}
+    assert with_whole_listing(client.get) == {"backups": []}
     with pytest.raises(NovaCronError) as caught:
-        _whole_listing(client, "path")
+        with_whole_listing(client.get)
     assert caught.value is stuck

@@ -449,7 +449,7 @@ def test_an_operator_looks_around_a_degraded_node(
     visit(browser, "Audit log")
     look(browser, "audit")
     browser.press("/")
-    browser.type("/node/Cordon success")
+    browser.type("/node-a/node/Cordon success")
     browser.wait("document.querySelectorAll('tbody tr').length === 1")
     browser.wait_for_text("/nodes/node-a/node/cordon", "tbody")
 

@@ -112,7 +112,16 @@ def test_no_rule_is_left_of_a_method_that_no_component_answers(repository: Path)
     assert all(RULES[name].node for name in asked_by_peers)
     sources = "\n".join(
         path.read_text()
-        for package in ("api", "cache", "dwcp", "security", "network", "cluster", "orchestration")
+        for package in (
+            "api",
+            "cache",
+            "dwcp",
+            "security",
+            "network",
+            "cluster",
+            "orchestration",
+            "monitoring",
+        )
         for path in sorted((repository / "novacron" / package).rglob("*.py"))
         if path.name != "policy.py"
     )

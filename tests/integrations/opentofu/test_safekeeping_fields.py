@@ -28,6 +28,8 @@ EXCLUDED = {
         "managed_by": "marks what an apply file has created",
         "next_run_at": "changes by itself",
         "problems": "is a warning of the apply",
+        "warnings": "is a warning of the apply",
+        "plan": "is about a change, and no setting",
         "may_delete": "is among the problems",
     },
     "protection": {

@@ -44,7 +44,7 @@ func (r *schedule) Create(ctx context.Context, req resource.CreateRequest, resp 
 		frame.Failed(&resp.Diagnostics, err, "Cannot pause the new backup schedule %s", key)
 	}
 	m.take(saved)
-	warn(&resp.Diagnostics, "Backup schedule "+saved.Name, saved.Problems)
+	warn(&resp.Diagnostics, "Backup schedule "+saved.Name, append(saved.Problems, saved.Warnings...))
 	resp.Diagnostics.Append(resp.State.Set(ctx, m)...)
 }
 
@@ -159,7 +159,7 @@ func (r *schedule) Update(ctx context.Context, req resource.UpdateRequest, resp 
 	saved, err := m.update(ctx, c)
 	if !frame.Failed(&resp.Diagnostics, err, "Cannot change backup schedule %s", m.key()) {
 		m.take(saved)
-		warn(&resp.Diagnostics, "Backup schedule "+saved.Name, saved.Problems)
+		warn(&resp.Diagnostics, "Backup schedule "+saved.Name, append(saved.Problems, saved.Warnings...))
 		resp.Diagnostics.Append(resp.State.Set(ctx, m)...)
 	}
 }

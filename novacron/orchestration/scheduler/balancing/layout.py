@@ -76,7 +76,7 @@ class Layout(Record):
             for host in self.hosts
             if host.load is None or host.id not in self.facts
         }
-        reasons = {
+        reasons: dict[str, str] = {
             vm.id: f"is on a node that {unsettled[vm.node]}"
             for vm in self.vms
             if vm.node in unsettled
