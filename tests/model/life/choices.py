@@ -311,6 +311,7 @@ class Choices:
             disk_steps.add_disk(self._operator, vm, self._any(POOLS))
         else:
             self._delete_snapshots(vm)
+            vm_steps.write(self._operator, vm)  # The trash keeps no disk that was never written.
             disk_steps.remove_disk(self._operator, vm, [*vm.disks][-1])
             self._empty_trash_of(vm)
 

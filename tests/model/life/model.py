@@ -283,14 +283,13 @@ class Site:
             or (backup.id in vm.descent.backups and backup.vm.project == vm.project)
         ]
 
-    def last_backup(self, vm: Vm) -> Kept | None:
-        """Those of a deleted VM count for the one that has taken its place."""
+    def last_backup(self, vm: Vm, *, is_alone: bool = False) -> Kept | None:
+        """Those of a deleted VM count for its heir. *is_alone*: whoever else could be that heir."""
         names = {backup.vm.id: backup.vm.name for backup in self.backups}
-        counting = [
-            backup
-            for backup in self.own_backups(vm)
-            if backup.vm.id == vm.id or self.heir(backup.vm.id, names[backup.vm.id]) is vm
-        ]
+        deleted = names.keys() - self.vms.keys() - self.away.keys()
+        rivals = [vm] if is_alone else self.vms.values()
+        ids = {vm.id, *(id for id in deleted if _successor(rivals, id, names[id]) is vm)}
+        counting = [backup for backup in self.own_backups(vm) if backup.vm.id in ids]
         return counting[-1] if counting and self.has_target else None
 
     def keep(self, vm: Vm, id: str = "", reason: str | None = None) -> Kept:

@@ -56,7 +56,7 @@ def promises(vm: Vm) -> Iterator[Promise]:
     yield from _references(vm)
     for name in site.covering(vm):
         yield Promise("schedule", name, name not in site.paused)
-    last = site.last_backup(vm)
+    last = site.last_backup(vm, is_alone=True)
     if (has_backup := bool(last) and last.vm.project == vm.project) or site.schedules(vm):
         yield Promise("backup", TARGET, has_backup)
     for holder in site.holders(vm):

@@ -34,7 +34,7 @@ FOUND_BY = {
     "restart_stops_first": ("advised_restart", "refusal of vm.restart, by its dry run: missing"),
     "inherited_backups": ("later_team", "backup list for blog: unexpected"),
     "revived_schedules": ("restored_records", "backup schedule: unexpected.*False"),
-    "silent_on_target": ("restored_records", "lacking: missing 'vault'"),
+    "silent_on_target": ("restored_records", "lacks: missing 'vault'"),
 }
 
 
