@@ -23,24 +23,27 @@ NAME_PREFIX: Final = "plan."
 PATH_PREFIX: Final = "/plans"
 
 _BY_MODULE: Final = {
-    "backups": """
+    "novacron.api.operations.plans.backups": """
         backup.schedule.set backup.schedule.pause backup.schedule.resume backup.schedule.delete
         backup.target.remove backup.delete backup.give""",
-    "hosts": "pool.remove pool.give_up replica.delete node.remove",
-    "maintenance": "node.cordon node.drain cluster.rebalance",
-    "networks": "network.edit network.delete",
-    "projects": "project.edit project.rename project.delete",
-    "sites": """
+    "novacron.api.operations.plans.hosts": """
+        pool.remove pool.give_up replica.delete node.remove""",
+    "novacron.api.operations.plans.maintenance": """
+        node.cordon node.drain cluster.rebalance""",
+    "novacron.api.operations.plans.networks": "network.edit network.delete",
+    "novacron.api.operations.plans.projects": """
+        project.edit project.rename project.delete""",
+    "novacron.api.operations.plans.sites": """
         site.protect site.unprotect site.discard site.edit site.revoke site.switch site.migrate""",
-    "vms": """
+    "novacron.api.operations.plans.vms": """
         vm.create vm.edit vm.delete vm.start vm.stop vm.restart vm.pause vm.resume vm.migrate
         vm.recover vm.import.cancel""",
-    "storage": """
+    "novacron.api.operations.plans.storage": """
         vm.disk.add vm.disk.resize vm.disk.move vm.disk.limit vm.disk.remove vm.cdrom.change
         vm.firmware.change vm.snapshot vm.snapshot.delete vm.restore vm.revert trash.restore
         trash.purge""",
-    "restores": "backup.restore backup.replace",
-    "nics": """
+    "novacron.api.operations.plans.restores": "backup.restore backup.replace",
+    "novacron.api.operations.plans.nics": """
         vm.nic.add vm.nic.edit vm.nic.remove vm.firewall.edit vm.firewall.add vm.firewall.remove
         vm.firewall.rule.remove""",
 }
@@ -88,7 +91,7 @@ def _dry_run_of(operation: Operation, services: Services) -> Operation:
 async def _describe(
     services: Services, operation: Operation, caller: Caller, request: Any
 ) -> Change:
-    changes = import_module(f"{__name__}.{PLANNED[operation.name]}").Changes(services)
+    changes = import_module(PLANNED[operation.name]).Changes(services)
     change: Change = await getattr(changes, operation.name.replace(".", "_"))(caller, request)
     return change
 
