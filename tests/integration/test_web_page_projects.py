@@ -267,7 +267,7 @@ def work_as_member(site: Site, tmp_path: Path) -> None:
     browser.wait_for_text("Edit web", "dialog[open]")
     assert "Published ports" not in controls(browser, "dialog label")
     confirm(browser, "Save", {"Description": MARKUP})
-    # Only of a VM that fails over does the page ask for the cluster's forecast.
+    # Nor does a VM with fail-over make the page ask for anything that a member is denied.
     failing_over = node.ask("vms/shop_web") | {"on_node_loss": "restart", "description": "mocked"}
     for tab in "Snapshots", "Backups", "Disks", "Network":
         browser.click(tab, ".tabs")

@@ -186,8 +186,7 @@ def test_the_member_deletes_the_vm_and_gets_it_back(office: Office) -> None:
     act(member, "Restore", "Restore")
     done(member, "Restore box")
     open_vm(member, "box")
-    act(member, "Fail-over", "Save", {"On node loss": "Restart"})
-    closed(member)
+    member.wait_for_text("Fail-over enabled")
     member.click("Start", "main")
     done(member, "Start box")
     assert counts_since_boot(member)[0] > written
