@@ -199,3 +199,11 @@ def test_a_confirmation_shows_the_plan_first_and_the_change_does_not_repeat_it(
     status, _, err = command("vm", "restore", "web", "monday", "--discard")
     first = plan["effects"][0]["text"] if can_plan else "unknown: the node cannot plan this change"
     assert (status, err.startswith(first), err.endswith("[y/N] ")) == (0, True, True)
+
+
+def test_the_dry_run_of_a_cancellation_cancels_no_migration(command: Run, rest: Answers) -> None:
+    task = task_view(kind="vm.migrate")
+    rest.by_path[f"{API}/vms/web"] = (200, {"id": "1", "name": "web"})
+    rest.by_path[f"{API}/tasks?state=active"] = (200, {"tasks": [task]})
+    said = "would cancel the migration; web would stay here\ndry run: nothing was changed\n"
+    assert command("vm", "migrate", "web", "--cancel", "--dry-run") == (0, said, "")

@@ -192,7 +192,8 @@ def _is_active_migration_of(task: responses.Task, vm: responses.Vm) -> bool:
 def _cancel_migrations(args: argparse.Namespace) -> int:
     client = client_for(args)
     vms = {name: fetch_vm(client, name) for name in args.names}
-    cancelled = []
+    cancelled: list[object] = []
+    lines: list[str] = []
     for name, vm in vms.items():
         # The task runs on the VM's node.
         where = f"nodes/{quote_segment(vm['node'])}/" if vm.get("node") else ""
@@ -200,9 +201,16 @@ def _cancel_migrations(args: argparse.Namespace) -> int:
         task = next((task for task in active["tasks"] if _is_active_migration_of(task, vm)), None)
         if task is None:
             raise ArgumentError(f"{name} is not being migrated")
-        cancelled.append(client.post(f"tasks/{quote_segment(task['id'])}/cancel", None))
         place = f"on {cell(vm['node'])}" if vm.get("node") else "here"
-        print_note(args, f"migration cancelled; {cell(vm['name'])} stays {place}")
+        if args.dry_run:
+            cancelled.append(task)
+            lines.append(f"would cancel the migration; {cell(vm['name'])} would stay {place}")
+        else:
+            cancelled.append(client.post(f"tasks/{quote_segment(task['id'])}/cancel", None))
+            print_note(args, f"migration cancelled; {cell(vm['name'])} stays {place}")
+    if args.dry_run:
+        lines.append("dry run: nothing was changed")
+        return print_result(args, {"tasks": cancelled}, lines, despite_quiet=True)
     return print_result(args, {"tasks": cancelled}, ())
 
 
