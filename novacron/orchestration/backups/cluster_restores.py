@@ -29,6 +29,7 @@ from novacron.orchestration.host.costs import (
     CostlyTask,
     cost_of_unread_disks,
 )
+from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.networks.wiring import NetworkServices
 from novacron.pacing import clock
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
@@ -101,11 +102,17 @@ class _Outcome:
 
 class ClusterRestores:
     def __init__(
-        self, host: Host, library: BackupLibrary, networks: NetworkServices, nodes: RestoreNodes
+        self,
+        host: Host,
+        hooks: Hooks,
+        library: BackupLibrary,
+        networks: NetworkServices,
+        nodes: RestoreNodes,
     ) -> None:
         self._library = library
         self._pools = host.pools
         self._tasks = host.tasks
+        self._hooks = hooks
         self._names = host.admission.names
         self._projects = host.admission.projects
         self._networks = networks.topology
@@ -143,6 +150,8 @@ class ClusterRestores:
         failures = [f"{one.vm.name}: {manifests.errors[one.backup.id]}" for one in unreadable]
         outcome = _Outcome(plan, failures)
         outcome.notes += index.doubts()
+        namesakes = (other for one in plan.vms for other in self._hooks.site_vms_named(one.vm.name))
+        outcome.notes += [other.note_on_taken_name() for other in namesakes]
         await self._create_projects(plan, index, outcome, dry_run=request.dry_run)
         await self._create_networks(task, plan, outcome, dry_run=request.dry_run)
         if request.dry_run:

@@ -78,7 +78,7 @@ class BackupServices(FeatureServices):
             host, context.hooks, library, images.imports, networks.topology, live
         )
         self.cluster_restores = ClusterRestores(
-            host, library, networks, RestoreNodes(host, context.peers, nodes)
+            host, context.hooks, library, networks, RestoreNodes(host, context.peers, nodes)
         )
         self.attachments = BackupAttachments(
             host, library, context.data.root / ATTACHMENTS_DIRECTORY

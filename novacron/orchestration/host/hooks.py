@@ -316,6 +316,9 @@ class SiteVm(Record):
     name: str
     site: str
 
+    def note_on_taken_name(self) -> str:
+        return f"site {self.site} has a VM {self.name}, which cannot come here while another has its name"
+
 
 class ReplicationRounds(Protocol):
     """How :mod:`novacron.orchestration.host.claims` displaces a replica's round, or waits for it."""

@@ -19,6 +19,7 @@ from novacron.orchestration.host.costs import (
 )
 from novacron.orchestration.host.device_limits import remembering_removed
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.relations import renamed
 from novacron.orchestration.storage.capture import Capture, capture
 from novacron.orchestration.storage.requests import CloneVm
@@ -85,16 +86,15 @@ class CreateClone(CostlyTask):
 
 
 class Clones:
-    def __init__(
-        self, host: Host, overlays: Overlays, snapshots: Snapshots, reservations: Reservations
-    ) -> None:
-        self._reservations = reservations
+    def __init__(self, host: Host, hooks: Hooks, overlays: Overlays, snapshots: Snapshots) -> None:
+        self._reservations = Reservations(hooks)
         self._inventory = host.inventory
         self._pools = host.pools
         self._hypervisor = host.hypervisor
         self._power = host.power
         self._admission = host.admission
         self._tasks = host.tasks
+        self._hooks = hooks
         self._overlays = overlays
         self._snapshots = snapshots
         host.tasks.register(CreateClone, self._run_clone_task)
@@ -166,7 +166,8 @@ class Clones:
             await self._power.start(await self._inventory.update(clone.id, wanted="running"))
         clone = self._inventory.get(clone.id)
         shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
-        warning = as_warning(notes_on_clone(template, clone))
+        taken = (one.note_on_taken_name() for one in self._hooks.site_vms_named(clone.name))
+        warning = as_warning([*notes_on_clone(template, clone), *taken])
         result: responses.NewVmResult = {"vm": shown, "frozen": captured.frozen}
         await task.commit(result=result | warning)
 

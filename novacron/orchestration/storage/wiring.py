@@ -49,7 +49,7 @@ class StorageServices(FeatureServices):
         self.disks = Disks(host, overlays, self.restores, store)
         self.temporary_snapshots = TemporarySnapshots(host, overlays)
         self.disk_moves = DiskMoves(host, overlays, store, self.restores)
-        self.clones = Clones(host, overlays, self.snapshots, reservations)
+        self.clones = Clones(host, context.hooks, overlays, self.snapshots)
         self.exports = VmExports(host, self.temporary_snapshots)
         self.history = VmHistoryService(host.inventory, context)
         revival = FolderRecovery(host, context, self.restores, store, reservations)

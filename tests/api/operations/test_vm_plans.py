@@ -164,6 +164,7 @@ async def test_snapshots_and_the_trash_name_the_data_that_goes(node: Node) -> No
     assert effects(plan) == {("web", "destroys", "snapshot", "early")}
     plan = await plan_of(node, "DELETE", "/vms/web/disks/data")
     assert effects(plan) == {("web", "trashes", "disk", "data")}
+    assert plan["effects"][0]["text"].endswith("trash (or permanently, if it was never written)")
     [entry] = (await make(node, "DELETE", "/vms/web/disks/data"))["result"]["trash"]
     plan = await plan_of(node, "DELETE", f"/trash/{entry['id']}")
     assert effects(plan) == {("web", "destroys", "trash_entry", entry["id"])}
@@ -213,3 +214,6 @@ async def test_a_name_that_a_vm_of_another_site_has_is_named_but_allowed(tmp_pat
         response = await send(here, "POST", "/vms", **new)
         assert effects(response.json()["plan"]) == namesake
         await done(here, response)
+        await make(here, "DELETE", "/vms/WEB")
+        cloned = await make(here, "POST", "/vms/db/clone", name="web")
+        assert "site main has a VM web, which cannot come here" in cloned["result"]["warning"]

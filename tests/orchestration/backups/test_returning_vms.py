@@ -2,8 +2,9 @@
 
 import pytest
 
-from novacron.orchestration.backups.requests import RestoreBackup
+from novacron.orchestration.backups.requests import RestoreAllBackups, RestoreBackup
 from novacron.orchestration.frame.requests import DeleteVm, EditVm
+from novacron.orchestration.host.hooks import SiteVm
 from novacron.orchestration.nodes.vm_history.lines import line_of
 from novacron.orchestration.storage.requests import RestoreTrashEntry
 from novacron.vm.backups.reader import BackupReader
@@ -65,3 +66,13 @@ async def test_it_does_not_start_by_itself_if_another_cluster_made_the_backup(a)
     library.cluster_id = lambda: "decade"
     back, warning = await restore(a)
     assert (back.autostart, "may still exist in the cluster" in warning) == ("last", True)
+
+
+async def test_restore_all_says_that_it_takes_the_name_of_a_vm_of_another_site(a):
+    await create(a, "db", start=False)
+    await back_up(a)
+    await do(a, a.vms.delete, DeleteVm(vm="db"))
+    a.context.hooks.site_vms_named.provide(lambda name: [SiteVm("1", name, "dr")])
+    request = RestoreAllBackups(target="vault", dry_run=True)
+    notes = (await do(a, a.backups.cluster_restores.restore_all, request))["notes"]
+    assert "site dr has a VM db, which cannot come here while another has its name" in notes
