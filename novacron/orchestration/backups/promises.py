@@ -68,8 +68,9 @@ class BackupPromises:
             if last is None or scene.vm(id) is not None:
                 continue
             node = Node(placed.node, placed.node_name)
-            census = take_census(self._library.cluster, node, {vm.id: vm}, records={})
-            if census.heir(id, last.vm_name):
+            kin = {one.spec.id: one.spec for one in (*scene.descendants(id), placed)}
+            census = take_census(self._library.cluster, node, kin, records={})
+            if (heir := census.heir(id, last.vm_name)) and heir.id == vm.id:
                 # Later backups are of a state that the restore has left behind.
                 created_at = min(last.created_at, vm.ancestors[id])
                 return id, last.model_copy(update={"created_at": created_at})

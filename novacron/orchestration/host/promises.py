@@ -151,6 +151,9 @@ class Scene(Protocol):
     def avoiding(self, vm: Vm) -> list[PlacedVm]:
         """Return the VMs whose ``away_from`` means *vm*."""
 
+    def descendants(self, id: VmId) -> list[PlacedVm]:
+        """Return the VMs that were restored from the VM *id*, without those that a change creates."""
+
     def view(self, records: collection.Collection[collection.T]) -> Mapping[str, collection.T]:
         """Like the cluster's view, never keep it across ``await``."""
 

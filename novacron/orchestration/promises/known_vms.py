@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.host.inventory import Inventory
     from novacron.vm.spec import Vm
 
-_REFERRING_FIELDS = {"name", "after", "near", "away_from", "related_ids", "firewall"}
+_REFERRING_FIELDS = {"name", "after", "near", "away_from", "related_ids", "firewall", "ancestors"}
 
 
 class _Index:
@@ -42,6 +42,7 @@ def _keys_of(spec: Mapping[str, Any]) -> Iterator[str]:
     for setting in ("after", "near", "away_from"):
         yield from (f"names {name.lower()}" for name in spec.get(setting, ()))
     yield from (f"names id {id}" for id in spec.get("related_ids", {}).values())
+    yield from (f"descends from {id}" for id in spec.get("ancestors", ()))
     rules = (spec.get("firewall") or {}).get("rules", ())
     yield from (f"names id {rule['peer_vm']}" for rule in rules if rule.get("peer_vm"))
 
@@ -74,6 +75,9 @@ class KnownVms:
     def naming(self, vm: Vm) -> list[VmId]:
         """Return the VMs whose start order, affinity or firewall has *vm*'s id or name."""
         return sorted({*self._find(f"names id {vm.id}"), *self._find(f"names {vm.name.lower()}")})
+
+    def descendants(self, id: str) -> list[VmId]:
+        return self._find(f"descends from {id}")
 
     def _record(self, id: VmId) -> VmRecord | None:
         """The record of a VM that this node has deleted outlasts it for a moment."""

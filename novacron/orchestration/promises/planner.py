@@ -78,6 +78,9 @@ class Planner:
                 # It also keeps those that it avoids from failing over to its node.
                 avoided = (before.related(vm.spec, name) for name in vm.spec.away_from)
                 ids |= dict.fromkeys(one.spec.id for one in avoided if one)
+                # Its name may decide for which of them an ancestor's backups count.
+                for ancestor in vm.spec.ancestors:
+                    ids |= dict.fromkeys(self._vms.descendants(ancestor))
         return [id for id in ids if id not in change.successors.values()]
 
     def _on_namesakes(self, change: Change) -> Iterator[responses.PlanEffect]:

@@ -85,6 +85,9 @@ class ChangedScene:
         ids = dict.fromkeys([*self._vms.naming(vm), *self._placed])
         return [other for other in map(self.vm, ids) if other and avoids(other)]
 
+    def descendants(self, id: VmId) -> list[PlacedVm]:
+        return [*filter(None, map(self.vm, self._vms.descendants(id)))]
+
     def view(self, records: Collection[T]) -> Mapping[str, T]:
         view, changed = self._cluster.view(records), self._records.get(records.name)
         return _ChangedView(view, changed) if changed else view

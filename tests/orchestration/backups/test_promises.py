@@ -3,6 +3,7 @@
 import pytest
 import trio.testing
 
+from novacron.files.stored import new_id
 from novacron.orchestration.backups.records import LAST_BACKUPS, STATUS, TARGETS
 from novacron.orchestration.backups.requests import (
     GiveBackups,
@@ -105,7 +106,12 @@ async def test_a_vm_that_comes_back_has_the_backup_of_its_original_but_a_copy_ha
     assert await faults(a, copy) == {}
     await do(a, a.vms.delete, DeleteVm(vm="db"))
     assert await faults(a, copy) == {}
-    assert await faults(a, await restored("db")) == {"backup": ""}
+    heir = await restored("db")
+    assert await faults(a, heir) == {"backup": ""}
+
+    rival = heir.model_copy(update={"id": new_id(), "name": "sql", "disks": (), "nics": ()})
+    await a.inventory.save(rival)
+    assert (await faults(a, heir), await faults(a, rival)) == ({"backup": ""}, {})
 
 
 async def test_what_a_changed_vm_loses(a):
