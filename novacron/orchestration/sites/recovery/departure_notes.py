@@ -37,6 +37,12 @@ def change_of_departure(vms: Sequence[Vm], site: Pairing, *, restarts: bool) -> 
             for vm in vms
             for one in vm.visible_snapshots()
         ],
+        notes=[
+            f"the fail-over or replica of {vm.name} holds at site {site.name} only if that has a "
+            f"second node for it; run there: novacron vm check {vm.name}"
+            for vm in vms
+            if vm.on_node_loss == "restart" or vm.replicate_seconds
+        ],
     )
 
 

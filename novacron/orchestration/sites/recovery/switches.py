@@ -113,11 +113,15 @@ class Switches:
     async def plan(self, request: SwitchSite) -> Change:
         site, vms = await self._choose(request)
         change = change_of_departure([vm for vm, _ in vms], site, restarts=True)
-        return change._replace(check=partial(self._check_planned, site, vms))
+        return change._replace(refine=partial(self._as_judged_by, site, vms, change))
 
-    async def _check_planned(self, site: Pairing, vms: Sequence[Leaving]) -> None:
+    async def _as_judged_by(self, site: Pairing, vms: Sequence[Leaving], change: Change) -> Change:
+        """Only *site* knows what its grants take from the VMs, such as their published ports."""
         offer = Offer(token=new_id(), vms=_offered(vms))
-        _check_accepted(site, await self._check_copied(site, vms, offer, is_real=False))
+        answer = await self._check_copied(site, vms, offer, is_real=False)
+        _check_accepted(site, answer)
+        notes = (f"{one.name}: {note}" for one in answer.vms for note in one.notes)
+        return change._replace(notes=[*change.notes, *notes])
 
     async def _choose(self, request: SwitchSite) -> tuple[Pairing, list[Leaving]]:
         cluster, local = self._context.cluster, self._host.inventory.vms

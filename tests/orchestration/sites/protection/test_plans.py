@@ -68,6 +68,19 @@ async def test_what_ends_with_a_protection_a_grant_a_copy_or_a_pairing(tmp_path)
         assert [one["text"] for one in plan["effects"]] == ["db loses its way back from site dr"]
 
 
+async def test_the_plan_of_a_switch_says_what_the_other_site_would_drop(tmp_path):
+    async with sites(tmp_path) as ([main], [dr]):
+        await create(main, "db", publish=[{"host_port": 18080, "guest_port": 80}])
+        await main.call("POST", "site-protections", site="dr", vms=["db"])
+        await shown(main, "sent", state="ok")
+        await shown(dr, "held", state="ok")
+        await idle(main)
+        await main.call("PATCH", "vms/db", replicate_seconds=3600)
+        notes = "\n".join((await main.call("POST", "plans/sites/dr/switch", vms=["db"]))["notes"])
+        assert "db: it goes without its published ports" in notes
+        assert "replica of db holds at site dr only if" in notes
+
+
 async def test_a_move_to_another_project_names_the_copies_that_end(tmp_path):
     async with sites(tmp_path) as ([main], [dr]):
         await grant([dr], projects=["shop", "store"])
