@@ -6,6 +6,7 @@ exactly what the dry runs and the responses have named.
 
 from __future__ import annotations
 
+import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -44,6 +45,8 @@ class Operator:
         self.reader: str | None = None
         """Who has made the step's first change, and so was told of the losses."""
         self.has_plan = False
+        self.taken_names: set[str] = set()
+        """Those of other sites' VMs, by the notes of a change without a plan."""
         self.undone: list[Loss] = []
         """What the step has ended, and has put back before its end."""
 
@@ -66,7 +69,9 @@ class Operator:
         host, caller, action = self.host(site), how.get("caller", ADMIN), audit["action"]
         is_first, self.reader = self.reader is None, caller if self.reader is None else self.reader
         if action in WITHOUT_PLAN:
-            return self._change(host, route, body, audit, how)[0]
+            result = self._change(host, route, body, audit, how)[0]
+            self.taken_names.update(re.findall(r"has a VM (\S+), which cannot come", str(result)))
+            return result
         dry_run = _dry_run(host, route, body, how)
         if is_first:
             self.expect_unchanged(site)
@@ -129,9 +134,17 @@ class Operator:
                 if loss.outcome in OUTCOMES
             )
 
-    def expect_named(self, losses: Iterable[Loss]) -> None:
-        """A member is told only of the project's VMs. Without a plan, a name is taken in silence."""
-        losses = (loss for loss in losses if self.has_plan or loss.kind != "namesake")
+    def expect_named(self, losses: Iterable[Loss], outranked: set[str]) -> None:
+        """A member is told only of the project's VMs. No plan sees whom a restored VM outranks."""
+
+        def compared(some: Iterable[Loss]) -> list[Loss]:
+            return [loss for loss in some if loss.kind != "backup" or loss.vm_id not in outranked]
+
+        losses = compared(losses)
+        if not self.has_plan:
+            taken = {loss.vm for loss in losses if loss.kind == "namesake"}
+            self.expect("the names that the notes call taken", self.taken_names, taken)
+            losses = [loss for loss in losses if loss.kind != "namesake"]
         shown = [
             loss
             for loss in (*losses, *self.undone)
@@ -141,7 +154,7 @@ class Operator:
             [
                 line
                 for source, named in self.named.items()
-                for line in differ(f"the losses that the {source} named", named, shown)
+                for line in differ(f"the losses that the {source} named", compared(named), shown)
             ]
         )
 
@@ -248,7 +261,8 @@ def step(action: Callable[..., Any], *, names_losses: bool = True) -> Callable[.
         operator.model.settle(began)
         operator.compare()
         if names_losses:
-            operator.expect_named(before.losses_until(Moment(operator.model)))
+            after = Moment(operator.model)
+            operator.expect_named(before.losses_until(after), before.outranked | after.outranked)
         return result
 
     return take

@@ -56,7 +56,7 @@ def promises(vm: Vm) -> Iterator[Promise]:
     yield from _references(vm)
     for name in site.covering(vm):
         yield Promise("schedule", name, name not in site.paused)
-    last = site.last_backup(vm, is_alone=True)
+    last = site.last_backup(vm)
     if (has_backup := bool(last) and last.vm.project == vm.project) or site.schedules(vm):
         yield Promise("backup", TARGET, has_backup)
     for holder in site.holders(vm):
@@ -101,6 +101,12 @@ class Moment:
         self._promises = {
             vm.id: {(p.kind, p.key or p.subject): p for p in promises(vm)} for vm in model.vms
         }
+        self.outranked = {
+            vm.id
+            for vm in model.vms
+            if vm.site.last_backup(vm) is not vm.site.last_backup(vm, is_alone=True)
+        }
+        """The VMs that another keeps from inheriting a backup."""
         self._trash = [kept for site in sites for kept in site.trash]
         self._copies = {(site, *key): c.vm for site in sites for key, c in site.held.items()}
         self._disowned = {(site, id): gone for site in sites for id, gone in site.disowned.items()}
