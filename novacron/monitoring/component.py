@@ -18,6 +18,7 @@ from novacron.component import (
     Health,
     HealthDepth,
     HealthState,
+    NodeState,
     NodeView,
     ObservableComponent,
     Phase,
@@ -34,6 +35,7 @@ from novacron.monitoring.series import Series, snapshot
 from novacron.network import Network
 from novacron.orchestration.frame.peer_access import PeerAccess
 from novacron.orchestration.frame.peer_routes import serve_on_demand
+from novacron.orchestration.frame.peers import PeerStartingError
 from novacron.pacing.retry import seconds_to_tick
 
 if TYPE_CHECKING:
@@ -129,7 +131,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         nursery.start_soon(self._measure_event_loop_lag)
         self._node.publish_address("metrics", address)
         if self._access is not None and self._access.available:
-            self._peers = serve_on_demand(self._access.peers, ["alert.try"], self._load_trials)
+            self._peers = serve_on_demand(self._access.peers, ["alert.try"], self._prepare_trial)
             self._trials = None
         if settings.tracing.endpoint:
             spans.set_sink(self._queue_span_for_export, settings.tracing.sample_ratio)
@@ -150,6 +152,11 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         if self._access is None or (trials := await self._load_trials()) is None:
             return []
         return await trials.run(name, f"alert receiver {name}", self._access.own)
+
+    async def _prepare_trial(self) -> None:
+        if self._node.state is NodeState.STARTING:
+            raise PeerStartingError(f"{self._identity.node_name} is starting")
+        await self._load_trials()
 
     async def _load_trials(self) -> SettingTrials | None:
         await trio.to_thread.run_sync(import_module, "novacron.monitoring.alerts.trials")

@@ -1,21 +1,28 @@
 """The metrics from which a node raises alerts about protection that it has lost."""
 
 from novacron.orchestration.frame.requests import EditVm
+from novacron.orchestration.promises.component import Promises
+from novacron.orchestration.promises.metrics import EXPOSED
 from novacron.orchestration.vms.metrics import faults
 from novacron.vm.qemu.accelerator import Accelerator
 from tests.orchestration.qemu_host import create
 
 
-async def test_a_vm_counts_as_exposed_only_while_it_should_fail_over_and_cannot(host, tmp_path):
+async def test_a_vm_counts_as_exposed_only_while_it_should_fail_over_and_cannot(
+    host, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(EXPOSED, "values", {})
     async with host.running(pools={"team": str(tmp_path)}, shared_pools=("team",)) as a:
-        await create(a, "db", start=False, pool="team", on_node_loss="restart")
-        await create(a, "web", start=False)
-        await a.faults._update_vm_metrics("")
-        assert faults._exposed.values == {("db",): 1}
+        db = await create(a, "db", start=False, pool="team", on_node_loss="restart")
+        web = await create(a, "web", start=False)
+        metrics = (await a.node[Promises].use()).metrics
+        for vm in (db, web):
+            await metrics.update(vm.id)
+        assert EXPOSED.values == {("db",): 1}
 
         await a.vms.edit(EditVm(vm="db", on_node_loss="wait"))
-        await a.faults._update_vm_metrics("")
-        assert faults._exposed.values == {}
+        await metrics.update(db.id)
+        assert EXPOSED.values == {}
 
 
 async def test_emulation_counts_as_a_loss_only_on_a_host_that_had_kvm(host):
