@@ -15,7 +15,7 @@ async def test_a_vm_counts_as_exposed_only_while_it_should_fail_over_and_cannot(
     async with host.running(pools={"team": str(tmp_path)}, shared_pools=("team",)) as a:
         db = await create(a, "db", start=False, pool="team", on_node_loss="restart")
         web = await create(a, "web", start=False)
-        metrics = (await a.node[Promises].use()).metrics
+        metrics = (await a.node[Promises].use()).promise_metrics
         for vm in (db, web):
             await metrics.update(vm.id)
         assert EXPOSED.values == {("db",): 1}
