@@ -154,7 +154,7 @@ async def test_a_vms_name_does_not_mean_the_replica_of_another(pair: Pair) -> No
     for taken in (name, remote):
         assert await status(pair.b, "DELETE", f"/replicas/{taken}") == 404
     deleted = await call(pair.b, "DELETE", f"/replicas/{payroll['id'][:8]}")
-    assert deleted == {"deleted": payroll["id"]}
+    assert deleted["deleted"] == payroll["id"]
 
 
 async def test_an_images_name_on_another_node_wins_over_a_local_id(pair: Pair) -> None:

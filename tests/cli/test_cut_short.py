@@ -139,6 +139,7 @@ WAITING_MODULES = {
     "vm/console.py": "WATCHES",
     "vm/relays.py": "WATCHES",
     "declarative/cluster.py": "repeats only refused calls: tests/cli/declarative",
+    "declarative/node_plans.py": "pauses once between two dry runs, before any change",
     "cluster/shutdown.py": "CHANGES, and tests/cli/cluster/test_shutdown.py",
     "cluster/addresses.py": "REPEATED_CHANGES",
     "cluster/backup.py": "a test below",
