@@ -57,7 +57,7 @@ class Host:
         """In place of the pairings, which need the network; see ``memory_sites``."""
         self.state = None
         """What stands in for the component that has the nodes' shared state."""
-        self.without_work: set[str] = set()
+        self.without_work: set[str] = {"audit the ends of tasks"}  # These nodes have no audit log.
         """The names of background work that does not run, because the test does it by hand."""
         self.broken: set[str] = set()
         """The names of the components that fail to start."""

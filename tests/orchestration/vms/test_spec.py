@@ -58,6 +58,7 @@ async def test_a_protected_vm_keeps_itself_and_its_disks(host):
 
 
 async def test_references_follow_a_rename_and_after_ends_with_a_deletion(host):
+    host.without_work.add("update references to renamed VMs")  # It would replace the remote names.
     async with host.running() as parts:
         await create(parts, "db", start=False)
         # Names alone, as earlier releases stored them.

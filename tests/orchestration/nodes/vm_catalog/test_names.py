@@ -31,7 +31,7 @@ class Cluster:
     def __init__(self, state, new_data_directory):
         self.state = state
         self.board = Switchboard()
-        self.mode = SimpleNamespace(gossip_reason="")
+        self.mode = SimpleNamespace(gossip_reason="", forced=False)
         self.hosts = {}
         self._up = set()
         self._new_data_directory = new_data_directory
