@@ -378,4 +378,6 @@ async def test_a_vm_is_shown_from_the_catalog_while_its_dead_nodes_session_linge
     # The catalog calls a VM stranded only after its node's lease has run out.
     monkeypatch.setattr((await features(pair.a)).stranded, "find", find)
     monkeypatch.setattr((await features(pair.a)).stranded, "view", view)
-    assert await pair.a.get("/vms/web") == {"id": web_on_b["id"], "state": "unknown"}
+    shown = await pair.a.get("/vms/web")
+    del shown["unchecked"]  # It depends on whether the VM's record has reached this node yet.
+    assert shown == {"id": web_on_b["id"], "state": "unknown", "promises": []}

@@ -102,6 +102,8 @@ async def test_members_change_only_their_own_schedules(node: Node, vault: None) 
     [shown] = (await novacron(node, *command, "default_hush"))["schedules"]
     assert (shown["name"], shown["keep_last"]) == ("default_hush", 0)
     gone = await novacron(node, *command, "default_hush", "--delete")
+    [loss] = gone.pop("plan")["effects"]
+    assert loss["text"] == "web loses its backups by schedule default_hush"
     assert gone == {"deleted": "default_hush"}
     await call(node, "DELETE", f"{SCHEDULES}/shop_hush")
     assert (await stored()).keys() == {"all", "hush", "shop_fixed", "blog_own"}

@@ -102,6 +102,7 @@ LINES = {
         " --password-file ./admin.token --server-ca-file ./ca.pem"
     ],
     "backup restore": ["nothing"],
+    "backup give": ["nothing --to-project nothing"],
     "trash purge": ["nothing", "--all"],
     "image import": ["./disk.raw --name {who} --sha256 ./SHA256SUMS"],
     "context add": ["{who} {rest} --token-file ./admin.token --ca-file ./ca.pem"],

@@ -370,11 +370,13 @@ EXCLUDED = {
         "managed_by": "marks what `novacron apply --prune` may delete",
         "created_at": "no setting",
         "encryption_why": "a message",
+        "plan": "is about a change, and no setting",
         **dict.fromkeys(("nic_count", "nics", "nodes"), "changes with the VMs and nodes"),
     },
     "project": {
         "project": "the name, in a change",
         "quota": "its fields are attributes",
+        "plan": "is about a change, and no setting",
         "created_at": "no setting",
         **dict.fromkeys(("used", "reservations"), "changes with the VMs"),
     },
