@@ -189,7 +189,7 @@ def test_everything_else_returns_as_it_last_was(hosts: list[Host], lost: Lost) -
 
 def test_the_old_apply_file_changes_only_the_outside_address(hosts: list[Host], lost: Lost) -> None:
     host = hosts[0]
-    _, difference, *_ = do_step(host, "Adapt to the new hosts")
+    _, _, difference, _ = do_step(host, "Adapt to the new hosts")
     assert "1 of 6 would change" in difference
     assert "outside_addresses" in difference
     assert "nothing to change" in host.novacron("apply site.yaml")
