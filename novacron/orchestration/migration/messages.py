@@ -36,6 +36,8 @@ class OfferResponse(PeerMessage):
     """Whether images and snapshot files may be sent without their holes."""
     competes: bool = False
     """Whether the destination heeds :attr:`TakeRequest.token`. Release 290191266 does not."""
+    notes: tuple[str, ...] = ()
+    """What another site changes about the VM, such as the published ports that it drops."""
 
 
 class MigrationRef(PeerMessage):

@@ -212,7 +212,7 @@ class OutgoingMigrations:
                 await self._fence.withdraw(vm)
             is_live = await self._shut_down_if_offline(task, arguments, route, vm, node, move)
             departure = _Departure(task, arguments, route, node, vm, move, is_live, watch, flow)
-            offer = await self._send_offer_and_files(
+            offer, notes = await self._send_offer_and_files(
                 departure, competes=keeps_failover and not site
             )
             prepared = await self._prepare_destination(departure, offer)
@@ -223,6 +223,8 @@ class OutgoingMigrations:
         result["seconds"] = round(trio.current_time() - began, 3)
         if arguments.promise is not None:
             result["promise"] = promises.promise_outcome(arguments.promise, flow)
+        if notes:
+            result["warning"] = "; ".join(f"{vm.name}: {note}" for note in notes)
         self._routes.note_fallback(result, node, began)
         await self._settlement.remove_copy(task, vm, move, result)
         return result
@@ -259,7 +261,10 @@ class OutgoingMigrations:
         await task.record_undo(Stay(id=vm.id, move=move, stopped=True))
         return False
 
-    async def _send_offer_and_files(self, departure: _Departure, *, competes: bool) -> Offer:
+    async def _send_offer_and_files(
+        self, departure: _Departure, *, competes: bool
+    ) -> tuple[Offer, tuple[str, ...]]:
+        """Return the offer as it was accepted, and the destination's notes."""
         route, node = departure.route, departure.node
         offer = await self._offers.build(route, departure.vm, node, offline=not departure.is_live)
         changes = {"move": departure.move.id, "drained": departure.arguments.drained}
@@ -269,8 +274,8 @@ class OutgoingMigrations:
         if competes and not accepted.competes:
             # Before it opens the volumes: that node would run the VM beside a taker.
             await self._fence.withdraw(departure.vm)
-            return offer.model_copy(update={"competes": False})
-        return offer
+            offer = offer.model_copy(update={"competes": False})
+        return offer, accepted.notes
 
     async def _prepare_destination(self, departure: _Departure, offer: Offer) -> _Prepared:
         """Have the destination create the disks and start a waiting QEMU."""

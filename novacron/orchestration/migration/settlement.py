@@ -107,7 +107,7 @@ class Settlement:
             await self._power.stop(vm, force=True, timeout_seconds=0)
             if move.site:
                 if warning := self._routes.of_site(move).warning(vm):
-                    result["warning"] = warning
+                    result["warning"] = "; ".join(filter(None, (result.get("warning"), warning)))
                 # The site's record keeps it from starting, and has it moved to the trash.
                 await self._routes.of_site(move).record_departure(vm.id, move)
                 gone, store = (

@@ -92,7 +92,8 @@ class Reception:
             return OfferResponse(checks=(CheckResult(part="site", text="", error=refusal),))
         response = await destination.receive_offer(origin, admitted.offer)
         checks = (CheckResult(part="site", text=_summary(admitted)), *response.checks)
-        return response.model_copy(update={"checks": checks})
+        notes = tuple(dict.fromkeys(admitted.adapted.notes))
+        return response.model_copy(update={"checks": checks, "notes": notes})
 
     async def _withdraw(self, caller: SiteCaller, request: MigrationRef) -> WithdrawResponse:
         receipt = receipt_of(caller.pairing.id, request.move, request.id)

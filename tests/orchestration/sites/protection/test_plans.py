@@ -81,6 +81,14 @@ async def test_the_plan_of_a_switch_says_what_the_other_site_would_drop(tmp_path
         assert "replica of db holds at site dr only if" in notes
 
 
+async def test_a_migration_says_what_the_other_site_has_dropped(tmp_path):
+    async with sites(tmp_path) as ([main], [dr]):
+        await create(main, "db", publish=[{"host_port": 18080, "guest_port": 80}])
+        result = await done(main, "vms/db/site-migration", site="dr")
+        assert "db: it goes without its published ports" in result["warning"]
+        assert not (await dr.call("GET", "vms/db"))["publish"]
+
+
 async def test_a_move_to_another_project_names_the_copies_that_end(tmp_path):
     async with sites(tmp_path) as ([main], [dr]):
         await grant([dr], projects=["shop", "store"])
