@@ -475,6 +475,8 @@ class Choices:
                 self._delete(vm)
         if site.trash:
             backup_steps.purge(operator, *site.trash)
+        for at in [at for at, project in site.protects_tag.items() if project == "blog"]:
+            site_steps.unprotect_tag(operator, site, at)
         project_steps.replace_project(operator, site, "blog")
 
     def claim(self) -> None:
