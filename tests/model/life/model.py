@@ -374,9 +374,12 @@ class Site:
         return replace(reference, name=name, id=id)
 
     def follow(self, named: dict[str, Named]) -> None:
-        """Without an heir, any VM will do that was restored under the name."""
+        """Without an heir, any VM will do that was restored under the name.
+
+        An operator's entry gets it before a way back, which would end when the VM leaves.
+        """
         restored = {vm.name: vm for vm in self.vms.values() if vm.descent.replaced}
-        for id, entry in [*named.items()]:
+        for id, entry in sorted(named.items(), key=lambda item: item[1].is_way_back):
             if id in self.vms:
                 entry.name = self.vms[id].name
             elif id in self.away:
