@@ -86,6 +86,7 @@ ALLOWED_BLOCKING = {
     ("novacron/cli/cluster/addresses.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/cluster/shutdown.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/people/device_flow.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/task_progress.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/follower.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/declarative/node_plans.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/declarative/cluster.py", "time.sleep"): "a command has no event loop",

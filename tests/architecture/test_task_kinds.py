@@ -22,6 +22,7 @@ NAME_OPERATIONS = ("api/", "cli/", "security/access/", "orchestration/checks/sel
 CLIENTS = {
     "novacron/cli/cluster/maintain/checks.py": 1,
     "novacron/cli/declarative/cluster.py": 1,
+    "novacron/cli/losses.py": 1,
     "novacron/cli/sites/recovery.py": 1,
     "novacron/cli/task_progress.py": 1,
     "novacron/cli/vm/migrate.py": 1,

@@ -449,8 +449,8 @@ def test_an_operator_looks_around_a_degraded_node(
     visit(browser, "Audit log")
     look(browser, "audit")
     browser.press("/")
-    browser.type("/node-a/node/Cordon success")
-    browser.wait("document.querySelectorAll('tbody tr').length === 1")
+    browser.type("/node/Cordon success")
+    browser.wait("document.querySelectorAll('tbody tr').length === 2")  # With its dry run.
     browser.wait_for_text("/nodes/node-a/node/cordon", "tbody")
 
     absent = {"name": "fast", "path": "/srv/fast", "state": "absent", "why": "it is not mounted"}
