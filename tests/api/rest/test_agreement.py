@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, is_typeddict
 from urllib.parse import quote
 
+import httpx
 import numpy  # noqa: F401  # Hypothesis fails if the node imports it meanwhile in another thread.
 import pytest
 import trio
@@ -22,6 +23,7 @@ from tests.api.calling import calling
 from tests.api.nodes import Node
 from tests.api.routes import OPERATIONS, described
 from tests.api.vm_layer import Vm
+from tests.sampling import EVERY
 
 NAMES = {
     "vm": "web",
@@ -108,9 +110,8 @@ def values(schema: dict[str, Any]) -> st.SearchStrategy[Any]:
 
 
 @st.composite
-def requests(draw: Callable[[Any], Any]) -> tuple[Any, str, dict[str, Any], Any]:
-    """An operation, and a path, query and body that its description allows."""
-    row = draw(st.sampled_from(ROWS))
+def requests(draw: Callable[[Any], Any], row: Operation) -> tuple[str, dict[str, Any], Any]:
+    """A path, query and body that the description of *row* allows."""
     operation = DOCUMENT["paths"][f"/api/v1{row.path}"][row.method.lower()]
     path, query = f"/api/v1{row.path}", {}
     for parameter in operation["parameters"]:
@@ -129,9 +130,9 @@ def requests(draw: Callable[[Any], Any]) -> tuple[Any, str, dict[str, Any], Any]
         elif value is not None:
             query[name] = value
     if "requestBody" not in operation:
-        return row, path, query, None
+        return path, query, None
     schema = operation["requestBody"]["content"]["application/json"]["schema"]
-    return row, path, query, draw(values(schema))
+    return path, query, draw(values(schema))
 
 
 async def test_what_the_description_allows_is_taken_and_answered_as_described(
@@ -144,34 +145,42 @@ async def test_what_the_description_allows_is_taken_and_answered_as_described(
             return await perform(router, operation, *rest)
         return {}
 
-    @settings(max_examples=40)
-    @given(st.lists(requests(), min_size=1, max_size=15))
-    def check(made: list[Any]) -> None:
-        trio.from_thread.run(call_all, node, made)
+    def check(client: httpx.AsyncClient, row: Operation) -> None:
+        @settings(max_examples=30 if EVERY else 2)
+        @given(requests(row))
+        def check_one(made: tuple[str, dict[str, Any], Any]) -> None:
+            trio.from_thread.run(call, client, row, *made)
+
+        check_one()
 
     monkeypatch.setattr(Router, "perform", perform_if_harmless)
-    await trio.to_thread.run_sync(check)
+    # Every operation is called, so that a new one cannot change which others are checked.
+    for row in ROWS:
+        async with calling(node, Role.ADMIN) as client:
+            await trio.to_thread.run_sync(check, client, row)
 
 
 def is_performed(row: Operation) -> bool:
     return row.method == "GET" or row.name in HARMLESS
 
 
-async def call_all(node: Node, made: list[Any]) -> None:
-    async with calling(node, Role.ADMIN) as client:
-        for row, path, query, body in made:
-            answer = await client.request(row.method, path, params=query, json=body)
-            # The request was valid, but names something that the node does not have.
-            if answer.status_code == 404 and answer.json()["missing"] not in ("route", "unknown"):
-                continue
-            # A schema cannot say that a selection of copies needs one of its optional fields.
-            if answer.status_code == 422 and "nothing is selected" in answer.text:
-                continue
-            if answer.status_code == 503 and "keeps no log file" in answer.text:
-                continue
-            assert answer.status_code == row.status, (path, query, body, answer.text)
-            if is_performed(row):
-                row.answer_record().model_validate_json(answer.content)
+async def call(
+    client: httpx.AsyncClient, row: Operation, path: str, query: dict[str, Any], body: Any
+) -> None:
+    answer = await client.request(row.method, path, params=query, json=body)
+    # The request was valid, but names something that the node does not have.
+    if answer.status_code == 404 and answer.json()["missing"] not in ("route", "unknown"):
+        return
+    # A schema cannot say that a selection of copies needs one of its optional fields.
+    if answer.status_code == 422 and "nothing is selected" in answer.text:
+        return
+    if answer.status_code == 503 and "keeps no log file" in answer.text:
+        return
+    if answer.status_code == 409 and row.name == "vm.import.read":  # web was never imported.
+        return
+    assert answer.status_code == row.status, (path, query, body, answer.text)
+    if is_performed(row):
+        row.answer_record().model_validate_json(answer.content)
 
 
 def test_the_openapi_document_describes_every_response_type() -> None:
