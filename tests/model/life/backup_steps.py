@@ -43,6 +43,10 @@ def _inherit(vm: Vm, old: Vm, *, is_from_trash: bool, may_exist: bool) -> None:
     if may_exist and is_from_trash:
         vm.settings = replace(vm.settings, on_node_loss="wait", replicate_seconds=0)
         vm.nic = Nic(old.nic.network, is_closed=old.nic.is_closed)
+    is_new = may_exist and is_from_trash
+    vm.second_nic = old.second_nic and replace(
+        old.second_nic, mac="" if is_new else old.second_nic.mac
+    )
     is_local = old.nic.network == USER
     rivals = [other.nic for other in vm.site.vms.values() if other.node == vm.node or not is_local]
     if any(nic.mac == old.nic.mac for nic in rivals):
@@ -88,6 +92,17 @@ def _add_restored(operator: Operator, kept: Kept, name: str, *, by_plan: bool = 
 def back_up(operator: Operator, vm: Vm) -> Kept:
     result = operator.change(vm, "backup.create", "POST vms/{}/backups", {"target": TARGET})
     return vm.site.add_backup(vm, result["backup"]["id"])
+
+
+@step
+def delete_backup(operator: Operator, backup: Kept) -> None:
+    """What an administrator's schedule has made is not for members to delete."""
+    site, caller = backup.vm.site, operator.caller(backup.vm.name)
+    caller = caller if backup.is_for(caller) and not backup.reason else ADMIN
+    route = f"DELETE {_TARGET}/backups/{operator.random.choice((backup.id, backup.id[:8]))}"
+    result = operator.call(site, route, audit={"action": "backup.delete"}, caller=caller)
+    operator.expect("the deleted backup", [result["backup"]["id"]], [backup.id])
+    site.backups.remove(backup)
 
 
 @step

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from tests.model.life import (
     backup_steps,
     disk_steps,
+    nic_steps,
     project_steps,
     record_steps,
     setting_steps,
@@ -53,12 +54,14 @@ WEIGHTS = {
     "publish": 5,
     "close_port": 3,
     "allow_peer": 4,
+    "change_nics": 2,
     "outgrow": 1,
     "change_disks": 3,
     "snapshot": 3,
     "restore_snapshot": 3,
     "fail_over": 1,
     "back_up": 7,
+    "delete_backup": 2,
     "schedule": 3,
     "night": 1,
     "restore": 5,
@@ -279,6 +282,34 @@ class Choices:
         if not vm.peer or vm.peer.id != peer.id:
             setting_steps.allow_peer(self._operator, vm, peer)
 
+    def change_nics(self) -> None:
+        """The VM ends with one NIC in its former network, which may be a new one."""
+        operator, vms = self._operator, self._model.vms
+        peers = [vm for vm in vms if any(v.peer and v.peer.id == vm.id for v in vms)]
+        vm = self._any([*vms, *peers * 3])
+        nic_steps.add_nic(operator, vm)
+        if self._maybe(0.3):
+            self._delete(vm, trash=True)
+            vm = backup_steps.restore_from_trash(operator, vm.site.trash[-1], vm.name)
+        elif len(vm.site.nodes) > 1 and self._maybe():
+            vm_steps.migrate(operator, vm, self._any(n for n in vm.site.nodes if n != vm.node))
+        # A site that it has left would give it back the NIC that it had there.
+        has_left = any(vm.id in site.away | site.disowned for site in self._model.sites)
+        if not has_left and self._maybe(0.7):
+            self._remove_first_nic(vm)
+            if not (vm.peer or vm.nic.is_closed) and self._maybe():
+                setting_steps.publish(operator, vm)
+            nic_steps.add_nic(operator, vm)
+            self._remove_first_nic(vm)
+        else:
+            nic_steps.remove_nic(operator, vm, vm.second_nic)
+
+    def _remove_first_nic(self, vm: Vm) -> None:
+        if vm.nic.port:
+            nic_steps.remove_nic(self._operator, vm, vm.nic)
+            setting_steps.publish(self._operator, vm, is_published=False)
+        nic_steps.remove_nic(self._operator, vm, vm.nic)
+
     def outgrow(self) -> None:
         vms = [vm for vm in self._model.vms if vm.settings.recovery == Settings().recovery]
         vm, neighbour = self._any(
@@ -335,6 +366,14 @@ class Choices:
 
     def back_up(self) -> None:
         backup_steps.back_up(self._operator, self._vm())
+
+    def delete_backup(self) -> None:
+        """Often the others of its VM follow, in any order."""
+        first = self._any(backup for site in self._model.sites for backup in site.backups)
+        others = [b for b in first.vm.site.backups if b.vm.id == first.vm.id and b is not first]
+        self._random.shuffle(others)
+        for backup in (first, *(others[:3] if self._maybe() else ())):
+            backup_steps.delete_backup(self._operator, backup)
 
     def schedule(self) -> None:
         site = self._vm().site

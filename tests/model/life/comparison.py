@@ -51,7 +51,7 @@ def _settings(vm: Vm, view: Any) -> Differences:
     found = {key: view[key] for key in expected}
     found["replicate_seconds"] = found["replicate_seconds"] or 0
     found["nics"] = [(nic["network"] or USER, nic["mac"]) for nic in view["nics"]]
-    expected["nics"] = [(vm.nic.network, vm.nic.mac)]
+    expected["nics"] = [(nic.network, nic.mac) for nic in vm.nics]
     found["ports"] = [port["host_port"] for port in view["publish"]]
     expected["ports"] = [vm.nic.port] if vm.nic.port else []
     found["snapshots"] = [snapshot["name"] for snapshot in view["snapshots"]]

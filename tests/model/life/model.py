@@ -73,6 +73,7 @@ class Nic:
     """The host's port that is published, if any."""
     is_closed: bool = False
     """Whether the firewall keeps the guest's port closed, whichever of the host's leads to it."""
+    name: str = "net0"
 
 
 @dataclass(frozen=True)
@@ -111,6 +112,8 @@ class Vm:
     rule_serial: int = 0
     settings: Settings = Settings()
     nic: Nic = Nic()
+    second_nic: Nic | None = None
+    """Only for a few steps, which make no backup or clone, and take the VM to no other site."""
     relations: dict[str, Reference] = field(default_factory=dict)
     """By the setting: after, near or away_from."""
     snapshots: dict[str, Vm] = field(default_factory=dict)
@@ -123,6 +126,10 @@ class Vm:
     @property
     def project(self) -> str:
         return project_of(self.name)
+
+    @property
+    def nics(self) -> list[Nic]:
+        return [self.nic, self.second_nic] if self.second_nic else [self.nic]
 
     @property
     def references(self) -> dict[str, Reference]:
@@ -175,6 +182,8 @@ class Kept:
     """For an entry that has left the trash."""
     is_unowned: bool = field(default=False, repr=False)
     """The project that made the backup is gone, and so it is the administrators'."""
+    outline: list[Vm] = field(default_factory=list, repr=False)
+    """The site's VMs at the time of a backup."""
 
     def is_for(self, project: str) -> bool:
         """Return whether a member of *project* may use the backup; without one, an administrator."""
@@ -220,8 +229,6 @@ class Site:
         """The VMs that were away when their project was deleted."""
         self.trash: list[Kept] = []
         self.backups: list[Kept] = []
-        self.outline: list[Vm] = []
-        """Its VMs at the time of the last backup."""
         self.has_target = True
         self.all_schedules = {"shop_all", "tagged"}
         self.paused: set[str] = set()
@@ -244,6 +251,11 @@ class Site:
     @property
     def partners(self) -> list[Site]:
         return [*self.protected]
+
+    @property
+    def outline(self) -> list[Vm]:
+        """Its VMs at the time of the last backup that is left."""
+        return self.backups[-1].outline if self.backups else []
 
     def named(self, name: str) -> Vm | None:
         return next((vm for vm in self.vms.values() if vm.name == name), None)
@@ -298,7 +310,7 @@ class Site:
 
     def add_backup(self, vm: Vm, id: str, schedule: str | None = None) -> Kept:
         self.backups.append(self.keep(vm, id, schedule))
-        self.outline = [replace(vm) for vm in self.vms.values()]
+        self.backups[-1].outline = [replace(vm) for vm in self.vms.values()]
         return self.backups[-1]
 
     def _take_out(self, vm: Vm) -> None:

@@ -169,8 +169,11 @@ class Operator:
         for node, host in self.world.hosts.items():
             records = host.records("machine")
             for vm in (vm for vm in self.model.vms if vm.node == node and vm.id in records):
-                [nic], vm.home = records[vm.id]["nics"], records[vm.id]["pool"]
-                vm.nic = replace(vm.nic, mac=vm.nic.mac or nic["mac"], address=nic.get("ipv4"))
+                vm.nic, *others = (
+                    replace(nic, mac=nic.mac or stored["mac"], address=stored.get("ipv4"))
+                    for nic, stored in zip(vm.nics, records[vm.id]["nics"], strict=True)
+                )
+                vm.second_nic, vm.home = next(iter(others), None), records[vm.id]["pool"]
 
     def change(
         self,

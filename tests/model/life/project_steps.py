@@ -124,6 +124,6 @@ def replace_project(operator: Operator, site: Site, project: str) -> None:
     site.shares[project] = SHARES[project]
     for backup in site.backups:
         backup.is_unowned |= backup.vm.project == project
-    site.outline = [vm for vm in site.outline if vm.project != project]
+        backup.outline = [vm for vm in backup.outline if vm.project != project]
     for id in [id for id, (vm, _) in site.away.items() if vm.project == project]:
         site.disowned[id] = site.away.pop(id)

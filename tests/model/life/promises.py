@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
-from tests.model.life.model import TARGET, Model, Site, Vm
+from tests.model.life.model import BACKEND, TARGET, Model, Site, Vm
 
 KINDS = {"after": "start_order", "near": "near", "away_from": "away_from"}
 OUTCOMES = "ends", "destroys", "trashes"
@@ -57,7 +57,7 @@ def promises(vm: Vm) -> Iterator[Promise]:
     for name in site.covering(vm):
         yield Promise("schedule", name, name not in site.paused)
     last = site.last_backup(vm)
-    if (has_backup := bool(last) and last.vm.project == vm.project) or site.schedules(vm):
+    if (has_backup := bool(last) and last.is_for(vm.project)) or site.schedules(vm):
         yield Promise("backup", TARGET, has_backup)
     for holder in site.holders(vm):
         yield Promise("site_copy", holder.name)
@@ -80,7 +80,8 @@ def _references(vm: Vm) -> Iterator[Promise]:
         peer = vm.site.vms.get(vm.peer.id)
         known = peer or vm.peer
         subject = known.name if known.project == vm.project else STRANGER
-        yield Promise("port", subject, bool(peer), vm.rule_serial, peer)
+        holds = bool(peer) and any(nic.network == BACKEND for nic in peer.nics)
+        yield Promise("port", subject, holds, vm.rule_serial, peer)
 
 
 def _awaited(site: Site) -> Iterator[Vm]:
@@ -108,6 +109,7 @@ class Moment:
         }
         """The VMs that another keeps from inheriting a backup."""
         self._trash = [kept for site in sites for kept in site.trash]
+        self._backups = {kept.id: kept.vm for site in sites for kept in site.backups}
         self._copies = {(site, *key): c.vm for site in sites for key, c in site.held.items()}
         self._disowned = {(site, id): gone for site in sites for id, gone in site.disowned.items()}
         self._awaited = {(site, vm.name, vm.id) for site in sites for vm in _awaited(site)}
@@ -124,6 +126,9 @@ class Moment:
         for kept in self._trash:
             if kept not in after._trash and not kept.was_restored:
                 yield Loss(kept.vm.name, kept.vm.id, "destroys", "trash_entry", kept.id)
+        for id, vm in self._backups.items():
+            if id not in after._backups:
+                yield Loss(vm.name, vm.id, "destroys", "stored_backup", id)
         for key, vm in self._copies.items():
             if key not in after._copies:
                 yield Loss(vm.name, vm.id, "destroys", "stored_copy", vm.site.name)
@@ -170,6 +175,9 @@ def _lost_parts(vm: Vm, later: Vm | None) -> Iterator[tuple[str, str]]:
         is_kept = later and disk in later.disks
         if not is_kept or later.disk_ids.get(disk, 0) < vm.disk_ids.get(disk, 0):
             yield "disk", disk
+    for nic in vm.nics if later else ():
+        if all(one.name != nic.name for one in later.nics):
+            yield "nic", nic.name
     for name in vm.snapshots:
         if later is None or name not in later.snapshots:
             yield "snapshot", name

@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.model.life import (
     backup_steps,
     disk_steps,
+    nic_steps,
     project_steps,
     record_steps,
     setting_steps,
@@ -201,6 +202,26 @@ def restored_records(operator: Operator) -> None:
         record_steps.resume_schedule(operator, dr, name)
 
 
+def last_of_each(operator: Operator) -> None:
+    """A VM that has come back loses its way into the network, and then its backups, newest first."""
+    main = operator.model.sites[0]
+    vm = vm_steps.create(operator, main, "blog_cache", "node-a", OWN, network=BACKEND)
+    other = vm_steps.create(operator, main, "blog_front", "node-b", OWN, network=BACKEND)
+    setting_steps.allow_peer(operator, other, vm)
+    setting_steps.publish(operator, vm)
+    made = [backup_steps.back_up(operator, vm) for _ in range(2)]
+    nic_steps.add_nic(operator, vm)
+    vm_steps.delete(operator, vm, trash=True)
+    vm = backup_steps.restore_from_trash(operator, main.trash[-1], vm.name)
+    nic_steps.remove_nic(operator, vm, vm.nic)
+    setting_steps.publish(operator, vm, is_published=False)
+    nic_steps.remove_nic(operator, vm, vm.nic)
+    nic_steps.add_nic(operator, vm)
+    nic_steps.remove_nic(operator, vm, vm.nic)
+    for backup in reversed(made):
+        backup_steps.delete_backup(operator, backup)
+
+
 STORIES = {
     story.__name__: story
     for story in (
@@ -223,5 +244,6 @@ STORIES = {
         protected_disk,
         advised_restart,
         restored_records,
+        last_of_each,
     )
 }

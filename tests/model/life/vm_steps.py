@@ -33,6 +33,12 @@ def typed(name: str, caller: str = ADMIN) -> str:
     return short(name) if caller else f"{project_of(name)}_{short(name)}"
 
 
+def in_backend(operator: Operator) -> dict[str, Any]:
+    """Return a new NIC. Its address is far from those that the sites choose, and so free at each."""
+    address = "10.20.{}.{}".format(*divmod(1000 + next(operator.serials), 256))
+    return {"network": typed(BACKEND), "ips": [address]}
+
+
 def images_of(operator: Operator, vm: Vm) -> list[str]:
     """The model leaves it to the product which operations detach a disk from its image."""
     return [image["name"] for image in operator.view(vm)["images"]]
@@ -77,9 +83,7 @@ def create(
     request = {"name": typed(name, caller), "image": typed(image), "pool": pools[0]}
     request |= {"memory_bytes": MEMORY_BYTES, "start": False}
     if network == BACKEND:
-        # Far from the addresses that the sites choose, so that it is free at each of them.
-        address = "10.20.{}.{}".format(*divmod(1000 + next(operator.serials), 256))
-        request["nics"] = [{"network": typed(BACKEND), "ips": [address]}]
+        request["nics"] = [in_backend(operator)]
     disks = {"root": content_of(IMAGES[image])}
     vm = Vm("", name, site, node, disks, {"root": pools[0]}, nic=Nic(network))
     with refused_for(name_taken(site, name), site.rivals(vm, name) and "anti-affinity"):
