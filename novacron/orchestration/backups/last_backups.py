@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 from novacron.orchestration.backups.records import LAST_BACKUPS, BackupStatus, LastBackup, Target
 from novacron.orchestration.frame.cluster_records import ClusterRecords
@@ -34,23 +35,28 @@ def _record(target: Target, as_of: float, backups: Sequence[Backup]) -> LastBack
 
 def note_created(cluster: ClusterRecords, target: Target, backup: Backup) -> None:
     record = _record(target, backup.created_at, [backup])
-    cluster.publish(LAST_BACKUPS, key_of(target.name, backup.vm_id), lambda _: record)
+
+    def after(old: LastBackup | None) -> LastBackup:
+        if old is None or old.location != record.location:
+            return record
+        none_before = old.none_before if old.created_at else backup.created_at
+        return record.model_copy(update={"none_before": none_before})
+
+    cluster.publish(LAST_BACKUPS, key_of(target.name, backup.vm_id), after)
 
 
-def without(target: Target, index: Index, deleted: Backup) -> LastBackup:
-    """Return the record of a VM once its backup *deleted*, which *index* lists, is gone."""
+def without(target: Target, index: Index, deleted: Backup, old: LastBackup | None) -> LastBackup:
+    """Return what becomes of a VM's record *old* once *deleted*, which *index* lists, is gone."""
     own = [one for one in plausible(index.backups, clock.wall()) if one.vm_id == deleted.vm_id]
     left = [one for one in own if one.id != deleted.id and not index.missing_files(one)]
-    return _record(target, max((one.created_at for one in own), default=0.0), left)
+    as_of = max((one.created_at for one in own), default=0.0)
+    # A deletion may wait hours for the target's lock, while further backups are made.
+    if old is not None and old.location == target.location.url and old.created_at > as_of:
+        return old
+    record = _record(target, max(as_of, old.as_of if old else 0.0), left)
+    return record.model_copy(update={"none_before": left[0].created_at if left else 0.0})
 
 
 def note_deleted(cluster: ClusterRecords, target: Target, index: Index, deleted: Backup) -> None:
-    record = without(target, index, deleted)
-
-    def unless_newer(old: LastBackup | None) -> LastBackup:
-        # A deletion may wait hours for the target's lock, while further backups are made.
-        if old is not None and old.location == record.location and old.created_at > record.as_of:
-            return old
-        return record.model_copy(update={"as_of": max(record.as_of, old.as_of if old else 0.0)})
-
-    cluster.publish(LAST_BACKUPS, key_of(target.name, deleted.vm_id), unless_newer)
+    key = key_of(target.name, deleted.vm_id)
+    cluster.publish(LAST_BACKUPS, key, partial(without, target, index, deleted))

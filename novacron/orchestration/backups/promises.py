@@ -65,7 +65,7 @@ class BackupPromises:
         for ancestor in sorted(vm.ancestors, key=vm.ancestors.__getitem__, reverse=True):
             id = VmId(ancestor)
             last = last_backups.find(records, target, id, self._library.status(id))
-            if last is None or scene.vm(id) is not None:
+            if last is None or last.none_before > vm.ancestors[id] or scene.vm(id) is not None:
                 continue
             node = Node(placed.node, placed.node_name)
             kin = {one.spec.id: one.spec for one in (*scene.descendants(id), placed)}

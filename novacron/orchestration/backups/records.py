@@ -221,6 +221,8 @@ class LastBackup(SharedRecord):
     """The time of the last backup that it accounts for, which may have been deleted since."""
     created_at: float = 0.0
     """0 if none is left."""
+    none_before: float = 0.0
+    """All backups from before this time have been deleted."""
     vm_name: str = ""
     """The VM's name at that time; empty if that is unknown."""
     project_id: str = ""

@@ -274,10 +274,10 @@ class BackupTargets:
             f"cannot delete backup {request.backup}",
         )
         title, vms = f"its backup {backup.id[:8]} in {target.name}", self._library.census().vms
+        old = self._library.cluster.view(LAST_BACKUPS).get(key)
+        record = last_backups.without(target, index, backup, old)
         return Change(
-            records=[
-                RecordChange(LAST_BACKUPS.name, key, last_backups.without(target, index, backup))
-            ],
+            records=[RecordChange(LAST_BACKUPS.name, key, record)],
             concerns=[id for id, vm in vms.items() if backup.vm_id in (id, *vm.ancestors)],
             losses=[Loss(backup.vm_name, backup.vm_id, "stored_backup", backup.id, title)],
             components=["backups"],

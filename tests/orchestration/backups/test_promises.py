@@ -66,8 +66,11 @@ async def test_another_node_knows_the_last_backup_until_it_is_deleted(a, b, monk
         (first, 0, "it has no backup in vault"),
     ):
         request = OfBackup(target="vault", backup=backup["id"], prune=False)
+        planned = await effects(b, await b.backups.targets.plan_delete(request, None))
+        assert (("ends", "backup", "vault") in planned) == bool(why)
         await do(b, b.backups.targets.delete_backup, request)
-        await recorded(a, db, left)
+        for parts in (a, b):
+            await recorded(parts, db, left)
         assert await faults(a, db) == {"schedule": "", "backup": why}
 
     a.backups.schedules._library.update_status(db.id, lambda one: one.errors.update(vault="full"))
@@ -112,6 +115,24 @@ async def test_a_vm_that_comes_back_has_the_backup_of_its_original_but_a_copy_ha
     rival = heir.model_copy(update={"id": new_id(), "name": "sql", "disks": (), "nics": ()})
     await a.inventory.save(rival)
     assert (await faults(a, heir), await faults(a, rival)) == ({"backup": ""}, {})
+
+
+async def test_an_heir_has_none_of_the_backups_that_its_original_made_after_they_parted(a):
+    await create(a, "db", start=False)
+    db, first = vm_named(a.inventory, "db"), (await back_up(a))["backup"]
+    await do(a, a.backups.restores.restore, RestoreBackup(target="vault", source="db", name="pg"))
+    later = (await back_up(a))["backup"]
+    await recorded(a, db, later["created_at"])
+    await do(a, a.vms.delete, DeleteVm(vm="db"))
+    await a.inventory.save(heir := vm_named(a.inventory, "pg").model_copy(update={"name": "db"}))
+    assert await faults(a, heir) == {"backup": ""}
+
+    request, view = OfBackup(target="vault", backup=first["id"]), a.context.cluster.view
+    deletion = await a.backups.targets.plan_delete(request, None)
+    assert ("ends", "backup", "vault") in await effects(a, deletion)
+    await do(a, a.backups.targets.delete_backup, request)
+    await until(lambda: view(LAST_BACKUPS)[f"vault/{db.id}"].none_before, "the deletion's record")
+    assert await faults(a, heir) == {}
 
 
 async def test_what_a_changed_vm_loses(a):
