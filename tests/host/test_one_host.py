@@ -347,6 +347,12 @@ def test_what_a_restore_displaced_comes_back_from_the_trash(host: Host, db: str)
     assert in_guest(host, db, "head -n1 /dev/vda") == "latest"
     host.novacron("vm edit db --protect")
     assert not host.succeeds("sudo novacron vm delete db --force")
+    refused = host.attempt("sudo novacron vm delete db --force --dry-run")
+    assert refused.returncode == 1
+    assert "would be refused" in refused.stderr
+    assert "is protected" in refused.stderr
+    assert "db loses protection from deletion" in host.novacron("vm edit db --no-protect --dry-run")
+    assert "protection from deletion" in host.novacron("vm check db")
     host.novacron("pool check")
 
 
