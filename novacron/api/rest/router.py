@@ -160,10 +160,10 @@ class Router:
             raise
         except NovaCronError as exc:
             if operation.answer == "Plan":
-                from novacron.api.operations.plans.planning import is_unavailable, unknown_plan
+                from novacron.api.operations.plans.planning import is_unavailable, unavailable_plan
 
                 if is_unavailable(exc):
-                    return unknown_plan(str(exc))
+                    return unavailable_plan(exc)
             needs_voter = operation.at_voter == "if needed" and exc.code == "state.voter_required"
             if not needs_voter or caller.via or not caller.credential:
                 raise

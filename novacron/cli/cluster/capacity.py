@@ -12,7 +12,7 @@ from novacron.cli.cluster import addresses, stop_guests
 from novacron.cli.cluster_wide import warn
 from novacron.cli.command import CONNECTED_NODE, Command, Group
 from novacron.cli.options import DRY_RUN, QUIET, TASK, argument, flag, option
-from novacron.cli.output.plans import plan_lines
+from novacron.cli.output.plans import migration_plan_lines
 from novacron.cli.output.progress import format_estimate, format_size
 from novacron.cli.output.result import print_result, print_warning
 from novacron.cli.output.tables import cell, pairs, table
@@ -63,7 +63,7 @@ def drain_node(args: argparse.Namespace) -> int:
     if args.dry_run:
         plan: responses.DrainPlan = client_for(args).post(_node_path(args, "node/drain/plan"), body)
         text = _format_drain_plan(plan["moves"]) + _format_gateways(plan, "goes to")
-        text = "\n".join([text, *plan_lines(plan.get("plan"))])
+        text = "\n".join([text, *migration_plan_lines(plan)])
         print_result(args, plan, text, despite_quiet=True)
         if warning := plan.get("warning"):
             print_warning(args, cell(f"warning: {warning}"))

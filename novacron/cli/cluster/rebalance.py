@@ -10,7 +10,7 @@ from novacron.cli.client import client_for
 from novacron.cli.cluster import balancing
 from novacron.cli.command import CONNECTED_NODE, Command
 from novacron.cli.options import TASK, flag
-from novacron.cli.output.plans import plan_lines
+from novacron.cli.output.plans import migration_plan_lines
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
@@ -54,7 +54,7 @@ def _format_plan(plan: responses.RebalancePlan, even: bool) -> str:
         if "reason" in move
     )
     moves = table(("vm", "from", "to", "gain", "cost"), rows)
-    reasons += "".join(f"\n{line}" for line in plan_lines(plan.get("plan")))
+    reasons += "".join(f"\n{line}" for line in migration_plan_lines(plan))
     return moves + (reasons and f"\n{reasons}") + rest
 
 

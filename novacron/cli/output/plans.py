@@ -40,6 +40,13 @@ def plan_lines(plan: responses.Plan | None) -> list[str]:
     ]
 
 
+def migration_plan_lines(report: responses.DrainPlan | responses.RebalancePlan) -> list[str]:
+    """Release 290191266 lists the migrations, but not what their VMs would lose."""
+    if report["moves"] and "plan" not in report:
+        return ["unknown: cannot tell what the VMs would lose: the node runs an older release"]
+    return plan_lines(report.get("plan"))
+
+
 def omitted_lines(plan: responses.Plan) -> list[str]:
     count = plan["omitted"]
     return [f"the node has left out {count} more effects, none of them graver"] if count else []

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from novacron.cli.client import NodeClient, client_for
+from novacron.cli.client_errors import ResourceMissingError
 from novacron.cli.command import Command
 from novacron.cli.current_project import shortener
 from novacron.cli.options import argument, flag
@@ -27,7 +28,16 @@ IDS_PER_REQUEST: Final = 100
 
 def fetch_checks(client: NodeClient, query: str = "") -> responses.VmChecks:
     path = "cluster/vm-checks" + (query and f"?{query}")
-    checks: responses.VmChecks = client.get(path, "check VMs", timeout_seconds=TIMEOUT_SECONDS)
+    try:
+        checks: responses.VmChecks = client.get(path, "", timeout_seconds=TIMEOUT_SECONDS)
+    except ResourceMissingError as error:
+        if not error.what.startswith("there is nothing at"):
+            raise
+        raise ResourceMissingError(
+            f"the node at {client.address} cannot check VMs",
+            why="the node runs an older release",
+            remedy="upgrade the node, or connect to an upgraded node with --address",
+        ) from error
     return checks
 
 

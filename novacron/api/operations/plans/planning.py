@@ -105,6 +105,13 @@ def is_unavailable(error: NovaCronError) -> bool:
     )
 
 
+def unavailable_plan(error: NovaCronError) -> responses.Plan:
+    """Return the plan of a dry run that has failed for an *error* of that kind."""
+    if error.code == StreamInvalidError.code:  # Release 290191266 cannot parse the request.
+        return unknown_plan("the node that would make it runs an older release")
+    return unknown_plan(str(error))
+
+
 def _is_lack(error: NovaCronError) -> bool:
     """Return whether a check has found something missing, such as a pool, a device or a replica."""
     return isinstance(error, VmUnavailableError) and not isinstance(
