@@ -296,6 +296,7 @@ class Choices:
         # A site that it has left would give it back the NIC that it had there.
         has_left = any(vm.id in site.away | site.disowned for site in self._model.sites)
         if not has_left and self._maybe(0.7):
+            self._delete_snapshots(vm)  # They would bring the former NIC back.
             self._remove_first_nic(vm)
             if not (vm.peer or vm.nic.is_closed) and self._maybe():
                 setting_steps.publish(operator, vm)
