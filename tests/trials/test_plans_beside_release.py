@@ -61,3 +61,10 @@ def test_an_older_node_takes_no_dry_run_for_the_change_and_blocks_no_change() ->
         old.run("vm", "delete", "web")
         said(old, "vm delete db")
         assert autostarts() == {}
+
+        file = old.data.with_name("file.yaml")
+        file.write_text("vms:\n  mail: {memory: 64M, state: stopped, disks: {root: {size: 4M}}}\n")
+        assert "unknown: " in said(old, f"apply {file} --dry-run")
+        assert autostarts() == {}
+        said(old, f"apply {file}")
+        assert [*autostarts()] == ["mail"]
