@@ -200,6 +200,8 @@ class VmCreation:
         vm = plan.vm
         if is_here:
             await self._provisioner.admit(plan, replaced)
+            if replaced is None:
+                await allocation.require_thin_room(self._host.pools, vm.disks, vm.name)
         else:
             validate_spec(vm)
             check_record_growth(f"cannot create {vm.name}", vm, None)

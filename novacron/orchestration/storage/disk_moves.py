@@ -141,6 +141,8 @@ class DiskMoves:
         async def check() -> None:
             await self._check(vm, disk, pool)
             check_may_run(MoveDiskTask, vm)
+            if disk.pool != pool:
+                await self._require_room_for_copy(disk, pool)
 
         after = vm if disk.pool == pool else _with_moved_disk(_in_pool(pool, vm, disk), vm)
         return Change(
@@ -151,6 +153,11 @@ class DiskMoves:
         new = await self._plan(vm, disk, pool)
         if disk.pool != pool:
             await allocation.require_room(self._pools, [new], f"disk {disk.name}")
+
+    async def _require_room_for_copy(self, disk: Disk, pool: str) -> None:
+        needed = await driver_for(self._pools, disk.pool).chain_bytes(disk.file)
+        what = f"disk {disk.name}"
+        await self._pools.require_space(self._pools.get(pool), needed, what, staged=False)
 
     async def _plan(self, vm: Vm, disk: Disk, pool: str) -> Disk:
         check_writable(vm, disk, "move")
@@ -202,8 +209,7 @@ class DiskMoves:
         self, task: TaskContext, vm: Vm, guest: Guest | None, old: Disk, new: Disk
     ) -> None:
         source, target = driver_for(self._pools, old.pool), driver_for(self._pools, new.pool)
-        needed = await source.chain_bytes(old.file)
-        await self._pools.require_space(target.pool, needed, f"disk {old.name}", staged=False)
+        await self._require_room_for_copy(old, new.pool)
         check = partial(disk_move.check_pools, self._pools, old, new)
         await check()
         step = SettleDisk(id=vm.id, old=old, new=new, qemu=guest.process.started if guest else None)

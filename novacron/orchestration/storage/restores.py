@@ -173,6 +173,9 @@ class VmRestores:
 
     async def _check_with_nics(self, vm: Vm, target: Snapshot, *, discard: bool) -> None:
         await self.check(vm, target, discard=discard)
+        if target.displaced is None:
+            disks = vm_at_snapshot(vm, target).disks
+            await allocation.require_thin_room(self._pools, disks, f"a restore of {vm.name}")
         if target.memory is not None:  # Otherwise a NIC gets other addresses if it must.
             then, now = vm_at_snapshot(vm, target), {nic.id for nic in vm.nics}
             removed = tuple(nic for nic in then.nics if nic.id not in now)

@@ -206,7 +206,11 @@ class Snapshots:
         arguments = SnapshotTask(
             id=vm.id, snapshot=snapshot.id, name=request.name, memory=request.memory
         )
-        check = partial(self._check_can_create, vm, arguments)
+
+        async def check() -> None:
+            await self._check_can_create(vm, arguments)
+            await allocation.require_thin_room(self._pools, vm.disks, f"a snapshot of {vm.name}")
+
         change = Change(edited=[with_snapshot_added(vm, snapshot)], check=check)
         return with_task_check(change, SnapshotTask, vm)
 

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from novacron.vm.spec import Disk
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.volumes import EMPTY_VOLUME_BYTES
 
 
 def is_thick(pools: Pools, name: str) -> bool:
@@ -45,3 +46,10 @@ async def require_room(
     """Raise VmCapacityError unless new volumes for all *disks* fit, once the *freed* are deleted."""
     for name, size_bytes in sorted((by_pool(pools, disks) - by_pool(pools, freed)).items()):
         await pools.require_space(pools.get(name), size_bytes, what, staged=False)
+
+
+async def require_thin_room(pools: Pools, disks: Iterable[Disk], what: str) -> None:
+    """For a dry run: raise VmCapacityError if a thin pool would refuse a volume for one of *disks*."""
+    for name in sorted({disk.pool for disk in disks if disk.kind == "disk"}):
+        if not is_thick(pools, name):
+            await pools.require_space(pools.get(name), EMPTY_VOLUME_BYTES, what, staged=False)
