@@ -138,7 +138,7 @@ def _lasting(effects: Iterable[responses.PlanEffect]) -> Iterator[responses.Plan
 
 
 def _is_said(effect: responses.PlanEffect, printed: str) -> bool:
-    if re.search(rf"(?<![\w.-]){re.escape(cell(effect['text']))}$", printed, re.MULTILINE):
+    if re.search(rf"(?<![\w.-]){re.escape(cell(effect['text']))}(;|$)", printed, re.MULTILINE):
         return True
     names = {"vm": re.escape(effect["vm"]), "subject": re.escape(effect["subject"])}
     pattern = _SAID_BY_NOTES.get(effect["kind"], "").format_map(names)

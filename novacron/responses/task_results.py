@@ -8,6 +8,7 @@ from typing import Annotated, Literal, NotRequired, Required, TypedDict
 from novacron.responses.backups import VmBackup
 from novacron.responses.cluster_shutdown import NodeLeftOut
 from novacron.responses.placement import RebalancePlan
+from novacron.responses.plans import Plan
 from novacron.responses.sources import ImportCancellation, SourceImportResult
 from novacron.responses.trash import TrashKind, TrashReason
 from novacron.responses.vms import GrowthResult, NicView, PlannedHandover, VmSummary
@@ -47,6 +48,7 @@ class VmResult(TaskNotes):
 class VmOrigin(TaskNotes, total=False):
     backup: VmBackup  # of a restored VM
     frozen: bool  # of a clone
+    plan: Annotated[Plan, "What other VMs lose to a restored one."]
 
 
 class NewVmResult(VmOrigin):
@@ -133,6 +135,7 @@ class MigrationResult(VmResult, MigrationFigures):
     """The migrated VM and its new node. A stopped VM has no figures about memory."""
 
     node: str
+    plan: NotRequired[Annotated[Plan, "What a migration to another site has ended."]]
 
 
 class DrainResult(TaskNotes):
@@ -255,6 +258,7 @@ class RestoreAllResult(TaskNotes, total=False):
     networks: list[str]
     schedules: list[str]
     notes: list[str]
+    plan: Annotated[Plan, "What the restored VMs lack, and what other VMs lose to them."]
 
 
 class TrainingResult(TypedDict):
@@ -287,6 +291,7 @@ class SiteRecoveryResult(TypedDict):
     vms: list[SiteVmOutcome]
     notes: list[str]
     failed: Annotated[list[str], "Each failed VM's name, and why."]
+    plan: NotRequired[Annotated[Plan, "What a switch or a promotion ends."]]
 
 
 CheckName = Literal[
@@ -412,6 +417,7 @@ class TrashRestoreResult(DiskChange, total=False):
     secure_boot: bool
     chipset: Literal["i440fx", "q35"]
     files: list[str]
+    plan: Annotated[Plan, "What other VMs lose to a restored one."]
 
 
 class TrashPurgeResult(TaskNotes, total=False):

@@ -56,7 +56,10 @@ def _describe(args: argparse.Namespace, task: responses.Task) -> str:
     lines += map(cell, result["notes"])
     if is_plan:
         plan = cast("responses.Planned", task).get("plan")
-        lines += [*plan_lines(plan), "dry run: nothing was changed"]
+        lines += [
+            *(line for line in plan_lines(plan) if line not in lines),
+            "dry run: nothing was changed",
+        ]
     return "\n".join(lines)
 
 

@@ -15,11 +15,12 @@ from novacron.orchestration.backups.library import BackupLibrary, byte_progress
 from novacron.orchestration.backups.network_definitions import create_adapted
 from novacron.orchestration.backups.records import Schedule
 from novacron.orchestration.backups.requests import RestoreAllBackups, RestoreBackup
+from novacron.orchestration.backups.restore_change import change_of_restores
 from novacron.orchestration.backups.restore_nodes import OutcomeUnknownError, RestoreNodes, Survey
 from novacron.orchestration.backups.restore_placement import Place, place
 from novacron.orchestration.backups.restore_plan import Plan, PlannedVm, Present
 from novacron.orchestration.backups.restore_selection import LastSeen, Selection, select
-from novacron.orchestration.backups.restores import PlannedChanges, RestoreTask
+from novacron.orchestration.backups.restores import PlannedChanges, RestoreTask, choose_pool
 from novacron.orchestration.backups.schedule_index import collection_of
 from novacron.orchestration.backups.schedule_store import ScheduleStore
 from novacron.orchestration.backups.targets import backup_view
@@ -30,6 +31,7 @@ from novacron.orchestration.host.costs import (
     cost_of_unread_disks,
 )
 from novacron.orchestration.host.hooks import Hooks
+from novacron.orchestration.host.task_plans import as_notes, plan_losses
 from novacron.orchestration.networks.wiring import NetworkServices
 from novacron.pacing import clock
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
@@ -98,6 +100,8 @@ class _Outcome:
         self.new_vms: list[Lineage] = []
         self.networks: list[str] = []
         self.schedules: list[str] = []
+        self.effects: list[responses.PlanEffect] = []
+        """What other VMs have lost to the restored ones."""
 
 
 class ClusterRestores:
@@ -154,19 +158,44 @@ class ClusterRestores:
         outcome.notes += [other.note_on_taken_name() for other in namesakes]
         await self._create_projects(plan, index, outcome, dry_run=request.dry_run)
         await self._create_networks(task, plan, outcome, dry_run=request.dry_run)
+        earlier = restore_plan.new_ids(selection, present.vms, present.away)
+        judge = partial(self._judge, request, plan, earlier)
         if request.dry_run:
-            _predict(plan, request, survey, outcome)
+            places = place(plan.vms, survey.hosts, survey.bridges, request.pool, outcome.networks)
+            _predict(plan, request, places, outcome)
+            losses = await judge(places)
         else:
+            hosts = await self._nodes.survey()  # It now shows which nodes have the networks.
+            places = place(plan.vms, hosts.hosts, hosts.bridges, request.pool, ())
+            losses = await judge(places)
             all_readable = all(one.deleted for one in unreadable)
-            await self._restore_vms(task, request, plan, outcome, may_revive=all_readable)
+            await self._restore_vms(task, request, plan, places, outcome, may_revive=all_readable)
+            losses["effects"] = _as_restored(losses["effects"], outcome)
             new_ids = restore_plan.new_ids(
                 selection, [*present.vms, *outcome.new_vms], present.away
             )
             await self._relink(survey.nodes, new_ids, outcome)
             await self._save_schedules(plan, new_ids, outcome)
-            if outcome.failures:
-                raise _incomplete(outcome)
-        await task.commit(result=_result(request, plan, outcome))
+        # The notes have named the namesakes, and what each restore has taken from other VMs.
+        said = [one for one in losses["effects"] if one["kind"] == "namesake"] + outcome.effects
+        unsaid = [one for one in losses["effects"] if one not in said]
+        outcome.notes += as_notes({**losses, "effects": unsaid})
+        if outcome.failures and not request.dry_run:
+            raise _incomplete(outcome)
+        await task.commit(result=_result(request, plan, outcome) | {"plan": losses})
+
+    async def _judge(
+        self,
+        request: RestoreAllBackups,
+        plan: Plan,
+        earlier: Mapping[VmId, VmId],
+        places: Mapping[str, Place],
+    ) -> responses.Plan:
+        def pool_for(former: str) -> str:
+            return choose_pool(self._pools, request.pool, former).name
+
+        change = change_of_restores(plan.vms, places, earlier, pool_for)
+        return await plan_losses(self._hooks, change)
 
     async def _select(
         self, request: RestoreAllBackups, index: Index, manifests: _Manifests
@@ -266,13 +295,12 @@ class ClusterRestores:
         task: TaskContext,
         request: RestoreAllBackups,
         plan: Plan,
+        places: Mapping[str, Place],
         outcome: _Outcome,
         *,
         may_revive: bool,
     ) -> None:
         """One at a time, so that the order also decides on MACs, image names and pool space."""
-        survey = await self._nodes.survey()  # It now shows which nodes have the networks.
-        places = place(plan.vms, survey.hosts, survey.bridges, request.pool, ())
         for number, one in enumerate(plan.vms):
             name, where = one.vm.name, places[one.vm.name]
             if one.choice.deleted and not may_revive:
@@ -292,6 +320,7 @@ class ClusterRestores:
             # The node has checked the VM alone; only the plan knows of the other stopped VMs.
             needs = result["before_start"] or where.obstacles
             outcome.vms.append(_vm_view(request, one, where, needs))
+            outcome.effects += result["plan"]["effects"] if "plan" in result else []
             outcome.notes += [f"{name}: {result['warning']}"] if result.get("warning") else []
 
     async def _restore(
@@ -362,10 +391,25 @@ class ClusterRestores:
                 outcome.schedules += [name] if new else []
 
 
-def _predict(plan: Plan, request: RestoreAllBackups, survey: Survey, outcome: _Outcome) -> None:
+def _as_restored(
+    foreseen: Sequence[responses.PlanEffect], outcome: _Outcome
+) -> list[responses.PlanEffect]:
+    """Return the effects of the restores that have succeeded, with the ids that their VMs got."""
+    ids = {vm.name: vm.id for vm in outcome.new_vms}
+    own: list[responses.PlanEffect] = [
+        one if one["kind"] == "namesake" else {**one, "vm_id": ids[one["vm"]]}
+        for one in foreseen
+        if one["vm"] in ids
+    ]
+    # A VM that this run has restored had nothing to lose to a later one.
+    return own + [one for one in outcome.effects if one["vm"] not in ids]
+
+
+def _predict(
+    plan: Plan, request: RestoreAllBackups, places: Mapping[str, Place], outcome: _Outcome
+) -> None:
     outcome.schedules = [one.name for one in plan.schedules]
     outcome.notes += [f"cannot restore {one}" for one in outcome.failures]
-    places = place(plan.vms, survey.hosts, survey.bridges, request.pool, outcome.networks)
     for one in plan.vms:
         where = places[one.vm.name]
         outcome.vms.append(_vm_view(request, one, where, where.obstacles))

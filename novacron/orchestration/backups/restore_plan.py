@@ -39,6 +39,7 @@ class Present(Record):
 class PlannedVm(Record):
     choice: Choice
     vm: Vm  # the backup's, with the name, addresses and ports that it gets
+    saved: Vm
 
 
 class Plan(Record):
@@ -161,7 +162,10 @@ def plan(
     claims = _Claims(networks, present.nics, notes)
     # All keep what they can before any gets a new address, which might be a later VM's.
     kept = [claims.keep(_as_last_seen(one, manifest.vm, notes)) for one, manifest in wanted]
-    vms = [PlannedVm(one, claims.fill(vm)) for (one, _), vm in zip(wanted, kept, strict=True)]
+    vms = [
+        PlannedVm(one, claims.fill(vm), manifest.vm)
+        for (one, manifest), vm in zip(wanted, kept, strict=True)
+    ]
     schedules = _paused_schedules(selection, present, target, notes)
     existing_names, away_names = ([one.vm.name for one in some] for some in (existing, away))
     return Plan(vms, existing_names, left_out, away_names, created, schedules, notes)

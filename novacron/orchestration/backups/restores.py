@@ -20,6 +20,7 @@ from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.hooks import Hooks, Origin
 from novacron.orchestration.host.promises import Change
 from novacron.orchestration.host.relations import renamed
+from novacron.orchestration.host.task_plans import as_notes, losses_to_restored
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.nodes.vm_history.core import ancestors_of
 from novacron.orchestration.nodes.vm_history.returns import held_back, with_origin
@@ -30,6 +31,7 @@ from novacron.parsing.project_names import (
     in_project,
     name_beside,
     project_of,
+    short_name,
     with_project,
 )
 from novacron.tasks.children import run_child
@@ -42,6 +44,7 @@ from novacron.vm.archive.installation import UnpackedVm
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.manifest import Lineage
 from novacron.vm.backups.reader import BackupReader
+from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import NO_VM_ID, Nic, Vm
 from novacron.vm.storage.pool import LOCAL, Pool
@@ -140,6 +143,7 @@ class BackupRestores:
             returning = await self.preview(reader, name)
             held = held_back(saved, returning.origin)[0]
             vm = await self._imports.preview_restore(held, name, request.pool)
+            vm = with_origin(self._as_descendant(vm, saved, reader.backup), saved, returning.origin)
             notes = [
                 *self._notes(placed, index, reader, usable),
                 *returning.taken,
@@ -148,6 +152,22 @@ class BackupRestores:
             return Change(edited=[vm], notes=notes)
 
         return Change(new_names=[_new_name(request, as_name(request.source))], refine=with_new_vm)
+
+    def _as_descendant(self, vm: Vm, saved: Vm, backup: Backup) -> Vm:
+        """Return the preview *vm* with the history that its restore would give it here."""
+        guest, others = instance_id(saved), self._inventory.vms.values()
+        # A MAC that is taken on this node is replaced before the others are reserved.
+        macs = {nic.mac.lower() for nic in saved.nics if nic.network}
+        macs -= {nic.mac.lower() for other in others for nic in other.nics}
+        is_same_guest = (
+            short_name(vm.name).lower() == short_name(saved.name).lower()
+            and all(instance_id(other) != guest for other in others)
+            and macs.isdisjoint(self._networks.nics)
+        )
+        ancestors = saved.ancestors_of_copy(backup.created_at)
+        return vm.model_copy(
+            update={"ancestors": ancestors, "instance_id": guest if is_same_guest else None}
+        )
 
     async def _check_name_free(self, name: str) -> None:
         try:
@@ -210,6 +230,13 @@ class BackupRestores:
             now = await self._origin_of(reader)
             return held_back(with_origin(vm, saved, now), now)
 
+        async def finish(vm: Vm) -> tuple[Vm, list[str]]:
+            vm, notes = await judged_again(vm)
+            if plan := await losses_to_restored(self._hooks, vm):
+                origin["plan"] = plan
+                notes += as_notes(plan)
+            return vm, notes
+
         notes = []
         if returning:
             notes = self._notes(request, index, reader, arguments.usable) + returning.notes
@@ -225,7 +252,7 @@ class BackupRestores:
             unpack,
             origin,
             project=request.project,
-            finish=judged_again,
+            finish=finish,
         )
 
     async def _origin_of(self, reader: BackupReader) -> Origin:

@@ -1,4 +1,4 @@
-"""What a command says about the backups of a VM that is restored, or changes site."""
+"""What a command says about the backups of a VM that is restored."""
 
 from __future__ import annotations
 
@@ -10,18 +10,6 @@ from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.host.hooks import RestoredVm
 from novacron.units import VmId
 from novacron.vm.spec import NO_VM_ID
-
-
-def note_on_leaving(
-    cluster: ClusterRecords, vm_id: VmId, name: str, tags: Sequence[str], site: str
-) -> str:
-    """Return a sentence if a schedule covers the VM, which goes or has gone to *site*."""
-    if not (schedules := active_schedules(cluster, vm_id, name, tags)):
-        return ""
-    return (
-        f"{name} gets no backups by {_listed(schedules)} while it is at site {site}; "
-        "see `novacron backup status` there"
-    )
 
 
 def notes_on_restore(cluster: ClusterRecords, restore: RestoredVm) -> list[str]:
@@ -41,7 +29,3 @@ def active_schedules(
 ) -> list[str]:
     schedules = ScheduleIndex.of(cluster).for_vms([name])
     return sorted(one.name for one in schedules if not one.paused and one.covers(vm_id, name, tags))
-
-
-def _listed(schedules: Sequence[str]) -> str:
-    return f"{'schedule' if len(schedules) == 1 else 'the schedules'} {', '.join(schedules)}"

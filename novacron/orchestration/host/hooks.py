@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.cluster.fence.owners import Owner
     from novacron.orchestration.frame.requests import CreateVm
-    from novacron.orchestration.host.promises import PromisePart
+    from novacron.orchestration.host.promises import ChangePlanner, PromisePart
     from novacron.security import Principal
     from novacron.tasks.queue import Task, TaskContext
     from novacron.vm.networks.driver import PortOpener
@@ -416,6 +416,8 @@ class Hooks:
     def __init__(self) -> None:
         # any feature, by the name of its component; `promises` asks them all
         self.promises: dict[str, Hook[PromisePart]] = {}
+        # promises
+        self.planner: Hook[ChangePlanner] = Hook()
         # orchestration: from admission to power, which asks admission before each start
         self.running_vms: FunctionHook[[], Sequence[Vm]] = FunctionHook(tuple)
         # vms

@@ -94,6 +94,9 @@ class Change(Record):
     """Short for *vms* that are on this node afterwards. A scene's change has them in *vms*."""
     successors: Mapping[VmId, VmId] = {}
     """The new VM that replaces a deleted one. A promise that both have neither ends nor begins."""
+    arriving: Collection[VmId] = ()
+    """Those of *vms* that bring their settings from another site or a backup. What does not hold
+    here ends."""
     new_names: Collection[str] = ()
     """The names of new VMs that *vms* lacks, because their node has yet to be chosen."""
     records: Sequence[RecordChange] = ()
@@ -152,7 +155,7 @@ class Scene(Protocol):
         """Return the VMs whose ``away_from`` means *vm*."""
 
     def descendants(self, id: VmId) -> list[PlacedVm]:
-        """Return the VMs that were restored from the VM *id*, without those that a change creates."""
+        """Return the VMs that were restored from the VM *id*."""
 
     def view(self, records: collection.Collection[collection.T]) -> Mapping[str, collection.T]:
         """Like the cluster's view, never keep it across ``await``."""
@@ -174,6 +177,12 @@ def promise_about(
         remedy = f"restore or create {name}, or change `novacron vm edit {vm.name} --{option}`"
         promise = promise._replace(why=f"there is no VM {name}", remedy=remedy, is_suspended=True)
     return promise, other
+
+
+class ChangePlanner(Protocol):
+    """Documented in :class:`novacron.orchestration.promises.planner.Planner`."""
+
+    async def plan(self, change: Change, may_show: Callable[[str], bool]) -> responses.Plan: ...
 
 
 PromisePart = Callable[[Scene, PlacedVm], Awaitable[Iterable[Promise]]]

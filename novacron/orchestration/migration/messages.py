@@ -25,6 +25,14 @@ class CheckResult(PeerMessage):
     error: Refusal | None = None
 
 
+class Lack(PeerMessage):
+    """Something that was asked for a VM, and that the site which receives it cannot keep."""
+
+    kind: str
+    subject: str = ""
+    title: str
+
+
 class OfferResponse(PeerMessage):
     checks: tuple[CheckResult, ...] = ()
     disk_bytes: int = 0
@@ -38,6 +46,8 @@ class OfferResponse(PeerMessage):
     """Whether the destination heeds :attr:`TakeRequest.token`. Release 290191266 does not."""
     notes: tuple[str, ...] = ()
     """What another site changes about the VM, such as the published ports that it drops."""
+    lacks: tuple[Lack, ...] | None = None
+    """None unless another site has judged the VM's promises. Release 290191266 does not."""
 
 
 class MigrationRef(PeerMessage):

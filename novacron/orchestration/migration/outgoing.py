@@ -29,6 +29,7 @@ from novacron.orchestration.migration.messages import (
     PREPARE,
     LeavingRequest,
     LeavingResponse,
+    OfferResponse,
     PrepareRequest,
     PrepareResponse,
     TakeRequest,
@@ -212,7 +213,7 @@ class OutgoingMigrations:
                 await self._fence.withdraw(vm)
             is_live = await self._shut_down_if_offline(task, arguments, route, vm, node, move)
             departure = _Departure(task, arguments, route, node, vm, move, is_live, watch, flow)
-            offer, notes = await self._send_offer_and_files(
+            offer, accepted = await self._send_offer_and_files(
                 departure, competes=keeps_failover and not site
             )
             prepared = await self._prepare_destination(departure, offer)
@@ -223,10 +224,10 @@ class OutgoingMigrations:
         result["seconds"] = round(trio.current_time() - began, 3)
         if arguments.promise is not None:
             result["promise"] = promises.promise_outcome(arguments.promise, flow)
-        if notes:
+        if notes := accepted.notes:
             result["warning"] = "; ".join(f"{vm.name}: {note}" for note in notes)
         self._routes.note_fallback(result, node, began)
-        await self._settlement.remove_copy(task, vm, move, result)
+        await self._settlement.remove_copy(task, vm, move, result, accepted.lacks)
         return result
 
     async def _finish_merges(self, task: TaskContext, id: VmId) -> Vm:
@@ -263,8 +264,8 @@ class OutgoingMigrations:
 
     async def _send_offer_and_files(
         self, departure: _Departure, *, competes: bool
-    ) -> tuple[Offer, tuple[str, ...]]:
-        """Return the offer as it was accepted, and the destination's notes."""
+    ) -> tuple[Offer, OfferResponse]:
+        """Return the offer as it was accepted, and the destination's answer."""
         route, node = departure.route, departure.node
         offer = await self._offers.build(route, departure.vm, node, offline=not departure.is_live)
         changes = {"move": departure.move.id, "drained": departure.arguments.drained}
@@ -275,7 +276,7 @@ class OutgoingMigrations:
             # Before it opens the volumes: that node would run the VM beside a taker.
             await self._fence.withdraw(departure.vm)
             offer = offer.model_copy(update={"competes": False})
-        return offer, accepted.notes
+        return offer, accepted
 
     async def _prepare_destination(self, departure: _Departure, offer: Offer) -> _Prepared:
         """Have the destination create the disks and start a waiting QEMU."""

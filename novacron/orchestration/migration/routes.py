@@ -14,6 +14,7 @@ from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.messages import (
     OFFER,
     WITHDRAW,
+    Lack,
     MigrationRef,
     OfferResponse,
 )
@@ -59,8 +60,8 @@ class Route(Protocol):
 
 
 class SiteRoute(Route, Protocol):
-    def warning(self, vm: Vm) -> str:
-        """Return which of the copies and backups of *vm* end when it leaves, or an empty string."""
+    async def plan(self, vm: Vm, lacks: Sequence[Lack] | None) -> responses.Plan:
+        """Return what ends when *vm* leaves, given what the other site has said that it *lacks*."""
 
     async def record_departure(self, vm_id: VmId, move: Move) -> None:
         """Record that the other site runs the VM, which sends it to the trash here."""

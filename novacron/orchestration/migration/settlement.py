@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -21,8 +21,10 @@ from novacron.orchestration.fence.handovers import Outcome
 from novacron.orchestration.fence.migrations import MigrationFence
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.power import VmPower
+from novacron.orchestration.host.task_plans import as_notes
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.history import VmHistoryTransfer
+from novacron.orchestration.migration.messages import Lack
 from novacron.orchestration.migration.records import Settle, Stay
 from novacron.orchestration.migration.routes import Routes
 from novacron.orchestration.nodes.vm_catalog.pool_records import read_pool_records
@@ -96,7 +98,12 @@ class Settlement:
         host.tasks.register_undo(Stay, self._roll_back_migration)
 
     async def remove_copy(
-        self, task: TaskContext, vm: Vm, move: Move, result: responses.MigrationResult
+        self,
+        task: TaskContext,
+        vm: Vm,
+        move: Move,
+        result: responses.MigrationResult,
+        lacks: Sequence[Lack] | None = None,
     ) -> None:
         """Remove the source's copy of a migrated VM; the record goes even if a pool is missing."""
         with trio.CancelScope(shield=True):
@@ -106,8 +113,9 @@ class Settlement:
                 guest.migrated_to = move.node_name
             await self._power.stop(vm, force=True, timeout_seconds=0)
             if move.site:
-                if warning := self._routes.of_site(move).warning(vm):
-                    result["warning"] = "; ".join(filter(None, (result.get("warning"), warning)))
+                result["plan"] = await self._routes.of_site(move).plan(vm, lacks)
+                if notes := [*filter(None, [result.get("warning")]), *as_notes(result["plan"])]:
+                    result["warning"] = "; ".join(notes)
                 # The site's record keeps it from starting, and has it moved to the trash.
                 await self._routes.of_site(move).record_departure(vm.id, move)
                 gone, store = (

@@ -19,6 +19,7 @@ from novacron.orchestration.migration.dry_run import dry_run, estimate_load
 from novacron.orchestration.migration.files import bytes_to_store
 from novacron.orchestration.migration.forecast import MigrationLoad
 from novacron.orchestration.migration.history import VmHistoryTransfer
+from novacron.orchestration.migration.messages import OfferResponse
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.offer_builder import OfferBuilder, send_offer
 from novacron.orchestration.migration.outgoing import OutgoingMigrations
@@ -112,6 +113,12 @@ class MigrationSource:
         """Raise what :meth:`migrate` would refuse a migration to another *site* with."""
         await self._checked(params, drained=False, site=site)
         check_may_run(Migrate, self._inventory.get(params.vm))
+
+    async def ask_site(self, params: MigrateVm, site: SiteTarget) -> OfferResponse:
+        """Return what another *site* would make of the VM. Raises what it would refuse it with."""
+        route = self.routes.to(site)
+        _, node, offer = await self._offer_for_request(route, params, Use.MOVE)
+        return await send_offer(route, node, offer, dry_run=True)
 
     async def _checked(
         self, params: MigrateVm, *, drained: bool, site: SiteTarget | None

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
 
-from novacron.orchestration.host.promises import PlacedVm, Promise, Scene
+from novacron.orchestration.host.promises import Ending, PlacedVm, Promise, Scene
 from novacron.orchestration.networks.firewall_rules import format_traffic, rule_id
 from novacron.orchestration.networks.ledger import port_key
 from novacron.orchestration.networks.records import NETWORKS
@@ -23,6 +23,20 @@ async def port_promises(scene: Scene, placed: PlacedVm) -> list[Promise]:
             published[port_key(port)].append((nic, port))
     ports = (_of_port(scene, vm, key, ports) for key, ports in published.items())
     return [*ports, *_of_rules(scene, vm)]
+
+
+def published_ports(vm: Vm) -> list[str]:
+    return [*dict.fromkeys(port_key(port) for nic in vm.nics for port in nic.publish)]
+
+
+def dropped_ports(had: Iterable[str], vm: Vm) -> list[Ending]:
+    """Return those of the :func:`published_ports` that a VM *had* which it lacks as *vm*."""
+    kept = published_ports(vm)
+    return [
+        Ending(vm.name, vm.id, "port", key, f"its published port {key}")
+        for key in had
+        if key not in kept
+    ]
 
 
 def _of_port(scene: Scene, vm: Vm, key: str, ports: list[tuple[Nic, Publish]]) -> Promise:

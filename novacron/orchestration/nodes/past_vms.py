@@ -21,7 +21,7 @@ from novacron.orchestration.nodes.name_records import (
 )
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.parsing.project_names import project_of
-from novacron.tasks.references import may_be_prefix, name_bits
+from novacron.tasks.references import as_name, may_be_prefix, name_bits
 from novacron.units import VmId
 
 if TYPE_CHECKING:
@@ -38,6 +38,13 @@ def was_vm_name(inventory: Inventory, cluster: ClusterRecords, name: str) -> boo
     shard, bits = name_bits(name)
     known = inventory.past_names.get(shard, 0) | _bits_of(cluster.view(USED_NAMES).get(shard))
     return known & bits == bits
+
+
+def past_names_among(
+    inventory: Inventory, cluster: ClusterRecords, references: Iterable[str]
+) -> set[str]:
+    """Return those of *references* that must not pass for prefixes of ids, as names."""
+    return {as_name(one) for one in references if was_vm_name(inventory, cluster, one)}
 
 
 def _bits_of(record: UsedNames | None) -> int:

@@ -19,6 +19,7 @@ class Promises(Feature["PromiseServices"]):
 
     def __init__(self, orchestration: Orchestration, vms: Vms) -> None:
         super().__init__(orchestration, vms)
+        self._provide(orchestration.hooks.planner, lambda services: services.planner)
 
     def build(self) -> PromiseServices:
         from novacron.orchestration.promises.wiring import PromiseServices

@@ -79,6 +79,15 @@ def of_promises(
             yield _effect(vm, "begins", now.kind, now.subject, predicate)
 
 
+def of_arrival(vm: Vm, promises: Iterable[Promise]) -> Iterator[responses.PlanEffect]:
+    """Yield the settings that *vm* brings along, and that do not hold."""
+    for one in promises:
+        # A published port waits for its network, which the same task may have yet to create.
+        is_published = one.kind == "port" and not one.key
+        if not (one.holds or is_published or one.kind in ("schedule", "backup", "site_copy")):
+            yield _effect(vm, "ends", one.kind, one.subject, f"loses {one.title}: {one.why}")
+
+
 def of_hardware(change: Change, before: Vm, after: Vm | None) -> Iterator[responses.PlanEffect]:
     """Yield the disks, snapshots and NICs that go, and what happens to the guest."""
     if power := change.power.get(before.id):
@@ -101,7 +110,7 @@ def of_hardware(change: Change, before: Vm, after: Vm | None) -> Iterator[respon
             predicate = f"loses disk {disk.name} {fate}{unless}"
             yield _effect(before, outcome, "disk", disk.name, predicate)
     for snapshot in before.visible_snapshots():
-        if snapshot.id not in kept:
+        if snapshot.id not in kept and not snapshot.temporary:
             predicate = f"loses snapshot {snapshot.name} {fate}"
             yield _effect(before, outcome, "snapshot", snapshot.name, predicate)
     for nic in before.nics if after else ():

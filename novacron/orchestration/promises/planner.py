@@ -108,6 +108,8 @@ class Planner:
             else []
             for side in (was, now)
         )
+        if id in change.arriving:
+            return [*effects.of_arrival(vm.spec, promises_after)]
         if new is None:
             promises_after = [p for p in promises_before if effects.remains_without_vm(change, p)]
         found = [*effects.of_promises(vm.spec, promises_before, promises_after)]

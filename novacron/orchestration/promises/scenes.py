@@ -52,6 +52,10 @@ class ChangedScene:
         self._cluster = cluster
         self._present: dict[VmId, PlacedVm | None] = {}
         self._placed = [id for id, vm in change.vms.items() if vm]
+        self._new_descendants: dict[str, list[VmId]] = {}
+        for vm in filter(None, change.vms.values()):
+            for ancestor in vm.spec.ancestors:
+                self._new_descendants.setdefault(ancestor, []).append(vm.spec.id)
         self._records: dict[str, dict[str, Any]] = {}
         for collection, key, record in change.records:
             self._records.setdefault(collection, {})[key] = record
@@ -86,7 +90,8 @@ class ChangedScene:
         return [other for other in map(self.vm, ids) if other and avoids(other)]
 
     def descendants(self, id: VmId) -> list[PlacedVm]:
-        return [*filter(None, map(self.vm, self._vms.descendants(id)))]
+        ids = dict.fromkeys([*self._vms.descendants(id), *self._new_descendants.get(id, ())])
+        return [*filter(None, map(self.vm, ids))]
 
     def view(self, records: Collection[T]) -> Mapping[str, T]:
         view, changed = self._cluster.view(records), self._records.get(records.name)

@@ -14,6 +14,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.relations import renamed
+from novacron.orchestration.host.task_plans import as_notes, losses_to_restored
 from novacron.orchestration.nodes.vm_history.returns import with_origin
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.storage.returning_vms import (
@@ -23,7 +24,7 @@ from novacron.orchestration.storage.returning_vms import (
     without_ports,
     without_taken,
 )
-from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import, notes_on_macs
+from novacron.orchestration.vms.nic_warnings import notes_on_import, notes_on_macs
 from novacron.orchestration.vms.trash.entries import Folder, TrashEntry, without_snapshot
 from novacron.orchestration.vms.trash.salvage import PLACEHOLDER_MAC
 from novacron.orchestration.vms.trash.store import FOLDER_RECORD, TrashStore
@@ -131,7 +132,8 @@ class FolderRecovery:
         unreserved, _, notes, _ = await self.preview(entry, vm_id, name)
         vm = await self._reservations.adopt(unreserved)
         taken = *notes_on_macs(unreserved, vm), *notes_on_import(unreserved, vm)
-        warning = as_warning([*taken, *notes])
+        plan = await losses_to_restored(self._hooks, vm)
+        warnings = [*taken, *notes, *(as_notes(plan) if plan else ())]
         history = await self._hooks.vm_history.use()
         await context.record_undo(UndoRevival(folder=folder.id, id=vm.id))
         home = volumes.directory_of(vm.id)
@@ -160,7 +162,11 @@ class FolderRecovery:
             await state_files.restore(self._pools, last, vm, own.state_files)
         unused = own.saved_files() + state_files.left_by_firmware(last, vm)
         await self.restores.clean_up_later(vm, files=unused)
-        result: responses.VmResult = {"id": vm.id, "name": vm.name, "trash": [], **warning}
+        result: responses.TrashRestoreResult = {"id": vm.id, "name": vm.name, "trash": []}
+        if warnings:
+            result["warning"] = "; ".join(warnings)
+        if plan:
+            result["plan"] = plan
         async with self._admission.claiming(vm, Purpose.RESTORE, entry.vm):
             with trio.CancelScope(shield=True):
                 async with context.committing(result) as commit:

@@ -24,7 +24,7 @@ from tests.model.life.promises import OUTCOMES, Loss, Moment
 from tests.model.life.world import ADMIN, LifeHost, World
 from tests.model.nodes import ApiError
 
-WITHOUT_PLAN = {"vm.clone", "backup.create", "backup.restore_all", "image.delete", "site.promote"}
+WITHOUT_PLAN = {"vm.clone", "backup.create", "image.delete", "site.promote"}
 """The actions that only add something, or that have another kind of dry run."""
 NOT_HEARD = "has not reported that it has given it away"
 """This refusal ends by itself, and so perhaps between a dry run and its change."""
@@ -72,7 +72,8 @@ class Operator:
             result = self._change(host, route, body, audit, how)[0]
             self.taken_names.update(re.findall(r"has a VM (\S+), which cannot come", str(result)))
             return result
-        dry_run = _dry_run(host, route, body, how)
+        is_own_kind = action == "backup.restore_all"
+        dry_run = (_task_dry_run if is_own_kind else _dry_run)(host, route, body, how)
         if is_first:
             self.expect_unchanged(site)
         predicted, what = dry_run["refusal"], f"the refusal of {action}, by its dry run"
@@ -86,7 +87,12 @@ class Operator:
             raise
         if predicted and NOT_HEARD not in str(predicted):
             self.report([f"{what}: unexpected {predicted}"])
-        self.note_plan("dry run", dry_run)
+        if is_own_kind:
+            plan = _of_other_vms(result)
+        elif later := result.get("plan") if result else None:
+            plan = _joined(plan, later)
+        # A dry run that was refused until just now has not got the other site's judgement.
+        self.note_plan("dry run", plan if predicted else dry_run)
         self.note_plan("output", plan)
         if action == "backup.replace":  # Only its task reads which disks the backup lacks.
             disks = result["removed_disks"]
@@ -134,13 +140,9 @@ class Operator:
                 if loss.outcome in OUTCOMES
             )
 
-    def expect_named(self, losses: Iterable[Loss], outranked: set[str]) -> None:
-        """A member is told only of the project's VMs. No plan sees whom a restored VM outranks."""
-
-        def compared(some: Iterable[Loss]) -> list[Loss]:
-            return [loss for loss in some if loss.kind != "backup" or loss.vm_id not in outranked]
-
-        losses = compared(losses)
+    def expect_named(self, losses: Iterable[Loss]) -> None:
+        """A member is told only of the project's VMs."""
+        losses = [*losses]
         if not self.has_plan:
             taken = {loss.vm for loss in losses if loss.kind == "namesake"}
             self.expect("the names that the notes call taken", self.taken_names, taken)
@@ -154,7 +156,7 @@ class Operator:
             [
                 line
                 for source, named in self.named.items()
-                for line in differ(f"the losses that the {source} named", compared(named), shown)
+                for line in differ(f"the losses that the {source} named", named, shown)
             ]
         )
 
@@ -236,6 +238,33 @@ def _dry_run(host: LifeHost, route: str, body: Any, how: dict[str, str]) -> Any:
         return {"refusal": {"code": exc.code, "what": str(exc)}, "effects": [], "unknown": []}
 
 
+def _task_dry_run(host: LifeHost, route: str, body: Any, how: dict[str, str]) -> Any:
+    """That of ``restore --all`` is a task."""
+    try:
+        task = host.ended(host.call(route, body | {"dry_run": True}, **how)["task"])
+    except ApiError as exc:
+        task = {"error": {"code": exc.code, "what": str(exc)}}
+    if task["error"]:
+        return {"refusal": task["error"], "effects": [], "unknown": []}
+    return _of_other_vms(task["result"])
+
+
+def _of_other_vms(result: Any) -> Any:
+    """The VMs that ``restore --all`` creates had nothing before the step."""
+    plan, new = result["plan"], {vm["name"] for vm in result["vms"]}
+    effects = (one for one in plan["effects"] if one["vm"] not in new or one["kind"] == "namesake")
+    return plan | {"effects": [*effects]}
+
+
+def _joined(first: Any, later: Any) -> Any:
+    """A task's result may repeat the plan in the response, and adds what that could not wait for."""
+    if not first or first is later:
+        return later
+    known = {tuple(map(one.get, Loss._fields)) for one in first["effects"]}
+    added = (one for one in later["effects"] if tuple(map(one.get, Loss._fields)) not in known)
+    return {"effects": [*first["effects"], *added], "unknown": first["unknown"] + later["unknown"]}
+
+
 def _audit(host: LifeHost, caller: str, since: float, expected: dict[str, Any]) -> Differences:
     query = f"audit?limit=6&actor=token:{host.tokens[caller]['id']}&since={since - 0.001}"
     query += f"&action={expected['action']}"
@@ -264,8 +293,7 @@ def step(action: Callable[..., Any], *, names_losses: bool = True) -> Callable[.
         operator.model.settle(began)
         operator.compare()
         if names_losses:
-            after = Moment(operator.model)
-            operator.expect_named(before.losses_until(after), before.outranked | after.outranked)
+            operator.expect_named(before.losses_until(Moment(operator.model)))
         return result
 
     return take

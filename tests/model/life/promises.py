@@ -102,12 +102,6 @@ class Moment:
         self._promises = {
             vm.id: {(p.kind, p.key or p.subject): p for p in promises(vm)} for vm in model.vms
         }
-        self.outranked = {
-            vm.id
-            for vm in model.vms
-            if vm.site.last_backup(vm) is not vm.site.last_backup(vm, is_alone=True)
-        }
-        """The VMs that another keeps from inheriting a backup."""
         self._trash = [kept for site in sites for kept in site.trash]
         self._backups = {kept.id: kept.vm for site in sites for kept in site.backups}
         self._copies = {(site, *key): c.vm for site in sites for key, c in site.held.items()}
@@ -116,7 +110,15 @@ class Moment:
 
     def losses_until(self, after: Moment) -> Iterator[Loss]:
         trashed = {kept.vm.id for kept in after._trash if kept not in self._trash}
+        # A site does not tell another what its own VMs lose to one that arrives.
+        reached = {
+            now.site
+            for id, now in after._vms.items()
+            if self._vms.get(id, now).site is not now.site
+        }
         for id, vm in self._vms.items():
+            if vm.site in reached:
+                continue
             outcome = "trashes" if id in trashed else "destroys"
             for kind, subject in _lost_parts(vm, after._vms.get(id)):
                 yield Loss(vm.name, id, outcome, kind, subject)
@@ -154,16 +156,20 @@ class Moment:
         if was.kind == "backup" and (not was.holds or not later):
             return False  # There was none yet, or it outlasts the VM.
         if later and later.site is not vm.site:
-            return self._stays_behind(was, later.site)
+            return self._ends_at(later.site, was, now)
         return now is None or (was.holds and not now.holds) or (now.is_void and not was.is_void)
 
-    def _stays_behind(self, promise: Promise, site: Site) -> bool:
-        """The settings go along to the other *site*, which judges them by its hosts and grants."""
-        if promise.about:
-            return self._vms[promise.about.id].site is not site
-        if promise.kind == "site_copy":
-            return promise.subject != site.name
-        return promise.kind == "schedule"
+    def _ends_at(self, site: Site, was: Promise, now: Promise | None) -> bool:
+        """The settings go along to the other *site*. What cannot hold there ends."""
+        if was.kind == "site_copy":
+            return was.subject != site.name
+        if was.kind in ("schedule", "backup"):
+            return was.kind == "schedule"
+        if was.key and not was.about:
+            return False  # The VM that it needs was gone already.
+        if was.about and self._vms[was.about.id].site is not site:
+            return was.holds or was.kind != "port"
+        return now is None or not now.holds
 
 
 def _lost_parts(vm: Vm, later: Vm | None) -> Iterator[tuple[str, str]]:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from typing import Any
 
-from tests.model.life.model import TAG, Copy, Named, Site, Vm
+from tests.model.life.model import TAG, Copy, Named, Settings, Site, Vm
 from tests.model.life.operators import NOT_HEARD, Operator, disaster, name_taken, refused_for, step
 from tests.model.life.promises import Loss
 from tests.model.life.vm_steps import send_rounds
@@ -63,15 +62,6 @@ def discard(operator: Operator, site: Site, copy: Copy) -> None:
         operator.undone.append(Loss(vm.name, vm.id, "destroys", "stored_copy", vm.site.name))
 
 
-def _check_notes(operator: Operator, to: Site, result: Any, *vms: Vm) -> None:
-    ending = {f"to site {at} stop" for vm in vms for at in vm.site.holders(vm) if at is not to}
-    ending |= {f"{vm.name} gets no backups" for vm in vms if vm.site.schedules(vm)}
-    if any(vm.nic.port not in (0, to.port_at_arrival(vm)) for vm in vms):
-        ending.add("published ports")
-    said = re.findall(r"to site \w+ stop|[\w-]+ gets no backups|published ports", str(result))
-    operator.expect("what ends", {*said}, ending)
-
-
 def _once_heard(call: Callable[[], Any]) -> Any:
     """A site refuses a VM that it gave to a third until it has next asked that one about it."""
 
@@ -90,12 +80,14 @@ def _once_heard(call: Callable[[], Any]) -> Any:
 def switch(operator: Operator, to: Site, *vms: Vm) -> None:
     """All or none."""
     site, names = vms[0].site, [vm.name for vm in vms]
+    for vm in vms:  # The dry run has the other site judge the latest round.
+        if vm.relations or vm.peer or vm.nic.port or vm.settings.recovery != Settings().recovery:
+            send_rounds(operator, vm)
     with refused_for(*(name_taken(to, name) for name in names)):
         route, audit = f"POST sites/{to}/switch", {"action": "site.switch", "vms": names}
         result = _once_heard(lambda: operator.call(site, route, {"vms": names}, audit=audit))
         rows = {row["id"]: row for row in result["vms"]}
         operator.expect("site switch", rows, [vm.id for vm in vms])
-        _check_notes(operator, to, result, *vms)
         for vm in vms:
             site.give(vm, to, rows[vm.id]["node"], {})
 
@@ -105,8 +97,7 @@ def migrate_to_site(operator: Operator, vm: Vm, to: Site, node: str) -> None:
     to.ask_former_sender(vm, for_round=False)
     with refused_for(name_taken(to, vm.name)):
         route, request = "POST vms/{}/site-migration", {"site": to.name, "to": node}
-        result = _once_heard(lambda: operator.change(vm, "site.migrate", route, request, ADMIN))
-        _check_notes(operator, to, result, vm)
+        _once_heard(lambda: operator.change(vm, "site.migrate", route, request, ADMIN))
         vm.site.give(vm, to, node, {})
 
 

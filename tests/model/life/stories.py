@@ -222,6 +222,60 @@ def last_of_each(operator: Operator) -> None:
         backup_steps.delete_backup(operator, backup)
 
 
+def dropped_port(operator: Operator) -> None:
+    main, _, third = operator.model.sites
+    vm = vm_steps.create(operator, third, "proxy", "node-e", OWN)
+    setting_steps.publish(operator, vm)
+    site_steps.migrate_to_site(operator, vm, main, "node-a")
+
+
+def settings_abroad(operator: Operator) -> None:
+    """A site of one node can keep neither a fail-over, nor a replica, nor two VMs apart."""
+    main, dr, third = operator.model.sites
+    web = vm_steps.create(operator, main, "shop_front", "node-a", SHARED)
+    db = vm_steps.create(operator, main, "shop_store", "node-b", OWN)
+    setting_steps.configure(operator, web, on_node_loss="restart")
+    setting_steps.configure(operator, db, replicate_seconds=3600)
+    setting_steps.relate(operator, web, "away_from", db)
+    for vm in (web, db):
+        site_steps.protect(operator, vm, dr)
+    site_steps.switch(operator, dr, web, db)
+    site_steps.switch(operator, main, web, db)
+    site_steps.migrate_to_site(operator, web, third, "node-e")
+    site_steps.migrate_to_site(operator, web, main, "node-c")
+
+
+def outranked_heir(operator: Operator) -> None:
+    """A VM that is restored under the original's name gets the backup that another had inherited."""
+    site = operator.model.sites[2]
+    vm = vm_steps.create(operator, site, "ledger", "node-e", OWN)
+    backup = backup_steps.back_up(operator, vm)
+    vm_steps.delete(operator, vm, trash=True)
+    entry = site.trash[-1]
+    vm_steps.rename(operator, backup_steps.restore(operator, backup, "ledger"), "journal")
+    vm_steps.delete(operator, backup_steps.restore(operator, backup, "ledger"))
+    vm_steps.delete(operator, backup_steps.restore_from_trash(operator, entry, "ledger"))
+    backup_steps.restore_all(operator, site)
+
+
+def twice_protected_name(operator: Operator) -> None:
+    """A way back and an operator's protection both wait for a VM of one name."""
+    _, dr, third = operator.model.sites
+    vm = vm_steps.create(operator, third, "shop_cart", "node-e", OWN)
+    site_steps.protect(operator, vm, dr)
+    site_steps.switch(operator, dr, vm)
+    vm_steps.delete(operator, vm)
+    vm = vm_steps.create(operator, dr, "shop_cart", "node-d", OWN)
+    site_steps.protect(operator, vm, third)
+    vm_steps.delete(operator, vm)
+    vm = vm_steps.create(operator, dr, "shop_till", "node-d", OWN)
+    backup = backup_steps.back_up(operator, vm)
+    vm_steps.delete(operator, vm)
+    vm = backup_steps.restore(operator, backup, vm.name)
+    vm_steps.rename(operator, vm, "shop_cart")
+    site_steps.switch(operator, third, vm)
+
+
 STORIES = {
     story.__name__: story
     for story in (
@@ -245,5 +299,9 @@ STORIES = {
         advised_restart,
         restored_records,
         last_of_each,
+        dropped_port,
+        settings_abroad,
+        outranked_heir,
+        twice_protected_name,
     )
 }

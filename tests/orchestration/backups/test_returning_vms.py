@@ -76,3 +76,18 @@ async def test_restore_all_says_that_it_takes_the_name_of_a_vm_of_another_site(a
     request = RestoreAllBackups(target="vault", dry_run=True)
     notes = (await do(a, a.backups.cluster_restores.restore_all, request))["notes"]
     assert "site dr has a VM db, which cannot come here while another has its name" in notes
+
+
+async def test_restore_all_names_what_the_vms_that_come_back_lack(a):
+    await create(a, "cache", start=False)
+    await create(a, "db", start=False, after=["cache"])
+    await back_up(a)
+    for name in ("db", "cache"):
+        await do(a, a.vms.delete, DeleteVm(vm=name))
+    for dry_run in (True, False):
+        request = RestoreAllBackups(target="vault", dry_run=dry_run)
+        result = await do(a, a.backups.cluster_restores.restore_all, request)
+        [lost] = result["plan"]["effects"]
+        assert lost["text"] == "db loses its start after cache: there is no VM cache"
+        assert (lost["outcome"], lost["text"] in result["notes"]) == ("ends", True)
+    assert lost["vm_id"] == vm_named(a.inventory, "db").id

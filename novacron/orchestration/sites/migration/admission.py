@@ -12,10 +12,12 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.promises import PlacedVm
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.origins import Origin
 from novacron.orchestration.migration.records import ArriveFromSite
+from novacron.orchestration.networks.promises import published_ports
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.networks.service import NetworkAdministration
 from novacron.orchestration.sites.copies import rules
@@ -29,6 +31,7 @@ from novacron.orchestration.sites.recovery import adaptation
 from novacron.orchestration.sites.recovery.adaptation import Adapted, Terms
 from novacron.orchestration.sites.recovery.inspection import Inspector
 from novacron.orchestration.sites.recovery.offers import check_may_start_here
+from novacron.orchestration.sites.recovery.site_changes import Arrival
 from novacron.pacing import clock
 from novacron.record import Record
 from novacron.units import VmId
@@ -41,6 +44,7 @@ class Admitted(Record):
     """In this site's terms."""
     adapted: Adapted
     """Has all NICs."""
+    arrival: Arrival
 
 
 def receipt_of(pairing: str, move: str, vm_id: VmId) -> str:
@@ -90,7 +94,9 @@ class SiteAdmission:
         await admission.networks.check(vm, f"cannot connect {vm.name}", arriving=True)
         if offer.running:
             admission.networks.check_addresses(vm, f"cannot connect {vm.name}")
-        return Admitted(offer, adapted)
+        whole = vm.model_copy(update={"nics": adapted.vm.nics})
+        placed = PlacedVm(whole, self._own.id, self._own.name)
+        return Admitted(offer, adapted, Arrival(placed, published_ports(theirs)))
 
     def check_takeover(self, pairing: Pairing, vm: Vm) -> None:
         """Raise VmError unless this site may become the primary of *vm*, at its generation."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
-from functools import partial
 from typing import TYPE_CHECKING
 
 from novacron.cluster.state.errors import StateError
@@ -13,8 +12,16 @@ from novacron.orchestration.backups.network_definitions import definitions_for
 from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.frame.records.primaries import Handover, Primary
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.promises import Change
-from novacron.orchestration.migration.messages import LEAVING, WITHDRAW, MigrationRef, OfferResponse
+from novacron.orchestration.host.task_plans import as_notes, plan_losses
+from novacron.orchestration.migration.messages import (
+    LEAVING,
+    WITHDRAW,
+    Lack,
+    MigrationRef,
+    OfferResponse,
+)
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.records import SiteTarget
 from novacron.orchestration.migration.requests import MigrateVm
@@ -28,10 +35,10 @@ from novacron.orchestration.sites.migration.requests import MigrateVmToSite
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SitePeers, Sites
 from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of
 from novacron.orchestration.sites.recovery import core
-from novacron.orchestration.sites.recovery.departure_notes import change_of_departure, what_ends
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.orchestration.sites.recovery.messages import Maps
 from novacron.orchestration.sites.recovery.primaries import check_may_start
+from novacron.orchestration.sites.recovery.site_changes import change_of_departure
 from novacron.pacing import clock
 from novacron.tasks.queue import Task
 from novacron.units import VmId
@@ -49,10 +56,15 @@ if TYPE_CHECKING:
 
 class Departures:
     def __init__(
-        self, host: Host, own: Node, sites: Sites, source: MigrationSource, hearing: Hearing
+        self,
+        host: Host,
+        context: NodeContext,
+        sites: Sites,
+        source: MigrationSource,
+        hearing: Hearing,
     ) -> None:
-        self.host, self.own, self.sites, self.source = host, own, sites, source
-        self.hearing = hearing
+        self.host, self.own, self.sites, self.source = host, context.own, sites, source
+        self.hearing, self.hooks = hearing, context.hooks
         sites.serve(
             LEAVING, lambda caller, request: source.outgoing.report_status(caller.node.id, request)
         )
@@ -66,10 +78,11 @@ class Departures:
 
     async def plan(self, request: MigrateVmToSite) -> responses.MovePlan:
         params, target = await self._resolve(request)
-        warning = RouteToSite(self, target).warning(self.host.inventory.get(params.vm))
         plan = await self.source.dry_run(params, site=target)
-        if warning:
-            plan["warning"] = warning
+        lacks = (await self.source.ask_site(params, target)).lacks if plan["fits"] else ()
+        vm = self.host.inventory.get(params.vm)
+        if notes := as_notes(await RouteToSite(self, target).plan(vm, lacks)):
+            plan["warning"] = "; ".join(notes)
         return plan
 
     async def change(self, request: MigrateVmToSite) -> Change:
@@ -77,10 +90,16 @@ class Departures:
         await self.hearing.primaries.cluster.load()
         site = self.sites.pairing(request.site)
         change = change_of_departure([vm], site, restarts=request.offline)
-        return change._replace(check=partial(self._check, request))
 
-    async def _check(self, request: MigrateVmToSite) -> None:
-        await self.source.check_departure(*await self._resolve(request))
+        async def as_judged_there() -> Change:
+            params, target = await self._resolve(request)
+            await self.source.check_departure(params, target)
+            answer = await self.source.ask_site(params, target)
+            verdicts = {vm.id: answer.lacks}
+            judged = change_of_departure([vm], site, restarts=request.offline, verdicts=verdicts)
+            return judged._replace(notes=[f"{vm.name}: {note}" for note in answer.notes])
+
+        return change._replace(refine=as_judged_there)
 
     async def _resolve(self, request: MigrateVmToSite) -> tuple[MigrateVm, SiteTarget]:
         vm = self.host.inventory.get(request.vm)
@@ -224,8 +243,10 @@ class RouteToSite:
         vm = self._departures.host.inventory.get(vm_id)
         return core.is_left_over(record, vm.current_generation())
 
-    def warning(self, vm: Vm) -> str:
-        return "; ".join(what_ends(self._primaries.cluster, [vm], self._target.pairing))
+    async def plan(self, vm: Vm, lacks: Sequence[Lack] | None) -> responses.Plan:
+        site = self._departures.sites.pairing(self._target.pairing)
+        change = change_of_departure([vm], site, verdicts={vm.id: lacks})
+        return await plan_losses(self._departures.hooks, change)
 
     async def record_departure(self, vm_id: VmId, move: Move) -> None:
         record = await self._primaries.read(vm_id)

@@ -12,6 +12,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.frame.peers import encode_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.task_plans import plan_losses
 from novacron.orchestration.migration.destination import MigrationDestination
 from novacron.orchestration.migration.messages import (
     FOUND,
@@ -35,6 +36,7 @@ from novacron.orchestration.sites.migration.admission import (
 from novacron.orchestration.sites.migration.messages import Candidate, Choice, Fit, SiteOffer
 from novacron.orchestration.sites.pairing.site_peers import SiteCaller, Sites
 from novacron.orchestration.sites.recovery.offers import check_may_start_here
+from novacron.orchestration.sites.recovery.site_changes import change_of_arrival, lacks_of
 from novacron.orchestration.sites.recovery.steps import for_each
 from novacron.vm.errors import VmConflictError, VmError
 
@@ -55,6 +57,7 @@ class Reception:
         destination: MigrationDestination,
     ) -> None:
         self._host, self._own, self._peers = host, context.own, context.peers
+        self._hooks = context.hooks
         self._sites, self._admission, self._destination = sites, admission, destination
         self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         """A partner's offers are examined one by one: each may start a QEMU, or take the last place."""
@@ -90,10 +93,12 @@ class Reception:
                 raise
             refusal = Refusal.model_validate(encode_error(exc))
             return OfferResponse(checks=(CheckResult(part="site", text="", error=refusal),))
+        plan = await plan_losses(self._hooks, change_of_arrival([admitted.arrival]))
         response = await destination.receive_offer(origin, admitted.offer)
         checks = (CheckResult(part="site", text=_summary(admitted)), *response.checks)
         notes = tuple(dict.fromkeys(admitted.adapted.notes))
-        return response.model_copy(update={"checks": checks, "notes": notes})
+        lacks = lacks_of(admitted.offer.machine.id, plan)
+        return response.model_copy(update={"checks": checks, "notes": notes, "lacks": lacks})
 
     async def _withdraw(self, caller: SiteCaller, request: MigrationRef) -> WithdrawResponse:
         receipt = receipt_of(caller.pairing.id, request.move, request.id)

@@ -29,7 +29,7 @@ class SiteMigrationServices(FeatureServices):
         recovery: RecoveryServices,
     ) -> None:
         sites, hearing = copies.sites, recovery.hearing
-        self.departures = Departures(host, context.own, sites, migration.source, hearing)
+        self.departures = Departures(host, context, sites, migration.source, hearing)
         admission = SiteAdmission(host, context, sites, recovery.inspector, networks.networks)
         Reception(host, context, sites, admission, migration.destination)
         self._records = ArrivalRecords(host, hearing, copies.copies)

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
 from novacron.orchestration.frame.records.primaries import Primary
+from novacron.orchestration.host.hooks import Hooks
+from novacron.orchestration.host.promises import PlacedVm
+from novacron.orchestration.host.task_plans import plan_losses
 from novacron.orchestration.networks.service import NetworkAdministration
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.copies import locks
@@ -21,6 +24,7 @@ from novacron.orchestration.sites.recovery.installation import InstallStep
 from novacron.orchestration.sites.recovery.messages import MAX_SWITCHED_VMS, Maps, Outcome
 from novacron.orchestration.sites.recovery.primaries import Primaries
 from novacron.orchestration.sites.recovery.selection import prerequisites
+from novacron.orchestration.sites.recovery.site_changes import Arrival, change_of_arrival, lacks_of
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Running, for_each
 from novacron.pacing import clock
 from novacron.record import Record
@@ -28,6 +32,9 @@ from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import UndoStep
 from novacron.units import VmId
 from novacron.vm.errors import VmError, VmNotFoundError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 POLL_SECONDS: Final = 0.25
 START_SECONDS: Final = 900.0
@@ -57,12 +64,15 @@ class Order(Record):
 class Arrived(Record):
     outcomes: list[Outcome]
     notes: list[str]
+    plan: responses.Plan
+    """What the VMs lack here, and what this site's VMs lose to them."""
 
 
 class Arrivals:
     def __init__(
         self,
         tasks: Tasks,
+        hooks: Hooks,
         steps: NodeSteps,
         inspector: Inspector,
         copies: CopyDirectory,
@@ -70,14 +80,32 @@ class Arrivals:
         networks: NetworkAdministration,
     ) -> None:
         self._steps, self._inspector, self._copies = steps, inspector, copies
-        self._primaries, self._networks = primaries, networks
+        self._primaries, self._networks, self._hooks = primaries, networks, hooks
         tasks.register_undo(UnlockCopies, self._unlock)
 
     async def plan(self, order: Order, *, ends_tests: bool = False) -> Arrived:
         notes: list[str] = []
         found = await self._inspect(order, order.copies, ends_tests=ends_tests)
         found = await self._with_networks(found, notes, dry_run=True)
-        return Arrived([one.plan() for one in found], notes)
+        plan = await self._judge([one for one in found if not one.refusal])
+        outcomes = [
+            one.plan().model_copy(update={"lacks": one.arriving and lacks_of(one.id, plan)})
+            for one in found
+        ]
+        return Arrived(outcomes, notes, plan)
+
+    async def _judge(self, coming: Sequence[Finding]) -> responses.Plan:
+        arrivals = [
+            Arrival(PlacedVm(vm, one.start_on or one.node, one.outcome().node), one.ports)
+            for one in coming
+            if (vm := one.arriving)
+        ]
+        unknown = [
+            f"cannot tell what {one.name} lacks here: {one.node_name} runs an earlier release"
+            for one in coming
+            if one.arriving is None
+        ]
+        return await plan_losses(self._hooks, change_of_arrival(arrivals)._replace(unknown=unknown))
 
     async def _inspect(
         self, order: Order, copies: Sequence[Copy], *, ends_tests: bool
@@ -128,13 +156,16 @@ class Arrivals:
         found = await self._with_networks(await self._lock(order), notes, dry_run=False)
         outcomes = {one.id: one.plan() if order.is_whole else one.outcome() for one in found}
         coming = [one for one in found if outcomes[one.id].state != "failed"]
+        plan = await self._judge(() if order.is_whole else coming)  # A switch has had its check.
         if not order.is_whole or len(coming) == len(found):
             await self._install(task, order, coming, outcomes)
         await self._unlock(UnlockCopies(keys=keys))
         created = [id for id, one in outcomes.items() if one.state != "failed"]
         await self._wait_started(task, order.token, outcomes)
         await self._record_arrival(created, order.token)
-        return Arrived([*outcomes.values()], notes)
+        absent = outcomes.keys() - created
+        plan["effects"] = [one for one in plan["effects"] if one["vm_id"] not in absent]
+        return Arrived([*outcomes.values()], notes, plan)
 
     async def _lock(self, order: Order) -> list[Finding]:
         locked, lost = [], []

@@ -8,6 +8,7 @@ from typing import Literal
 
 from novacron.orchestration.frame.records.primaries import Primary
 from novacron.orchestration.host import Host
+from novacron.orchestration.nodes.past_vms import past_names_among
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.sites.copies.records import COPIES, Copy, live_copies
 from novacron.orchestration.sites.pairing.site_peers import Sites
@@ -75,6 +76,7 @@ class CopyChooser:
     def __init__(
         self, host: Host, primaries: Primaries, sites: Sites, inspector: Inspector
     ) -> None:
+        self._inventory = host.inventory
         self._inspector, self._cluster = inspector, primaries.cluster
         self._vms, self._primaries, self._sites = host.inventory.vms, primaries, sites
 
@@ -106,7 +108,7 @@ class CopyChooser:
             if one.vm_id not in offered and (one.ended_at is None or one.ended_at > at)
         )
         selected = select_with_namesakes(
-            request, [*others, *candidates.values()], "copy", self._names()
+            request, [*others, *candidates.values()], "copy", self._names(request)
         )
         offered = {id: one for id, one in offered.items() if id in selected.ids}
         copies = [one for one in copies if one.vm_id in selected.ids and one.vm_id not in offered]
@@ -147,8 +149,10 @@ class CopyChooser:
             for one in copies
         ]
 
-    def _names(self) -> set[str]:
+    def _names(self, request: CopySelection) -> set[str]:
+        """Also those of deleted VMs, and of copies that have expired or were discarded."""
         return {
+            *past_names_among(self._inventory, self._cluster, request.vms),
             *(vm.name for vm in self._vms.values()),
             *(record.name for record in self._cluster.view(VMS).values()),
             *(copy.name for copy in live_copies(self._cluster.view(COPIES))),

@@ -17,6 +17,7 @@ from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.networks.promises import published_ports
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.orchestration.nodes.vm_catalog.records import VMS
@@ -114,6 +115,10 @@ class Finding(PeerMessage):
     start_on: str = ""
     start_on_name: str = ""
     """The node that has room instead."""
+    arriving: Vm | None = None
+    """The VM as it would be here. A holder of release 290191266 sends none."""
+    ports: tuple[str, ...] = ()
+    """Those that it publishes at the other site."""
 
     @property
     def holder(self) -> Node:
@@ -343,6 +348,8 @@ class Inspector:
                 "cpus": vm.cpus,
                 "crowding": crowding,
                 "machine": present if crowding else None,
+                "arriving": vm.model_copy(update={"snapshots": (), "current": None}),
+                "ports": tuple(published_ports(source.original)),
                 "subnets": subnets,
                 "missing_networks": tuple(missing.values()),
                 "obstacles": tuple(obstacles),

@@ -8,6 +8,8 @@ from pydantic import Field
 
 from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.frame.requests import FullName
+from novacron.orchestration.host.task_plans import as_notes
+from novacron.orchestration.migration.messages import Lack
 from novacron.orchestration.sites.copies.bounds import MAX_MAPPINGS
 from novacron.orchestration.sites.copies.messages import PoolName
 from novacron.orchestration.sites.recovery.core import MAX_GENERATION, Claim
@@ -43,6 +45,8 @@ class Outcome(PeerMessage):
     why: str = ""
     seconds: float | None = None
     notes: tuple[str, ...] = ()
+    lacks: tuple[Lack, ...] | None = None
+    """None unless a check has judged the VM's promises. Release 290191266 does not."""
 
     def noting(self, notes: Iterable[str]) -> Outcome:
         return self.model_copy(update={"notes": (*self.notes, *filter(None, notes))})
@@ -70,6 +74,12 @@ def result_of(
         "notes": [*dict.fromkeys(notes)],
         "failed": [f"{one.name}: {one.why}" for one in ordered if one.state == "failed"],
     }
+
+
+def with_plan(
+    result: responses.SiteRecoveryResult, plan: responses.Plan
+) -> responses.SiteRecoveryResult:
+    return {**result, "notes": [*as_notes(plan), *result["notes"]], "plan": plan}
 
 
 class Question(PeerMessage):

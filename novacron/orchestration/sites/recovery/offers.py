@@ -89,7 +89,7 @@ class Offers:
 
     async def _check(self, caller: SiteCaller, offer: Offer) -> Answer:
         order = await self._order(caller.pairing, offer)
-        outcomes, notes = await self._arrivals.plan(order, ends_tests=offer.ends_tests)
+        outcomes, notes, _ = await self._arrivals.plan(order, ends_tests=offer.ends_tests)
         return Answer(node=self._own.id, vms=tuple(outcomes), notes=tuple(notes))
 
     async def _take(self, caller: SiteCaller, offer: Offer) -> Answer:
@@ -143,7 +143,7 @@ class Offers:
             await self._arrivals.wait_for_holders(order.copies)
         done = [one for copy in order.copies if (one := await self._installed(copy, offer))]
         rest = [copy for copy in order.copies if all(one.id != copy.vm_id for one in done)]
-        outcomes, notes = await self._arrivals.bring(task, order._replace(copies=rest))
+        outcomes, notes, _ = await self._arrivals.bring(task, order._replace(copies=rest))
         started = await self._arrivals.wait_started(task, done)
         await task.commit(result=result_of([*outcomes, *started.values()], notes))
 

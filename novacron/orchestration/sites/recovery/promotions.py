@@ -15,7 +15,12 @@ from novacron.orchestration.sites.recovery.arrivals import Arrivals, Order
 from novacron.orchestration.sites.recovery.chooser import Chosen, CopyChooser, maps_of, subject_of
 from novacron.orchestration.sites.recovery.eligibility import Doubt
 from novacron.orchestration.sites.recovery.hearing import Hearing
-from novacron.orchestration.sites.recovery.messages import MAX_SWITCHED_VMS, Outcome, result_of
+from novacron.orchestration.sites.recovery.messages import (
+    MAX_SWITCHED_VMS,
+    Outcome,
+    result_of,
+    with_plan,
+)
 from novacron.orchestration.sites.recovery.primaries import Primaries, site_name
 from novacron.orchestration.sites.recovery.requests import PromoteSiteCopies
 from novacron.orchestration.sites.recovery.search import PartnerSearch
@@ -88,21 +93,20 @@ class Promotions:
             order = order._replace(protects_back=False)
         kept = [_kept(id, record) for id, record in chosen.offered.items()]
         if request.dry_run:
-            outcomes, notes = await self._arrivals.plan(order)
+            outcomes, notes, plan = await self._arrivals.plan(order)
         else:
             for id in chosen.offered:
                 await self._primaries.change(
                     id, lambda old: old and core.reclaimed(old, order.token, clock.wall())
                 )
-            outcomes, notes = await self._arrivals.bring(task, order)
+            outcomes, notes, plan = await self._arrivals.bring(task, order)
             started = await self._arrivals.wait_started(task, kept)
             kept = [*started.values()]
         if not order.protects_back:
             notes += self._advise_protection(by_id, outcomes)
         everything = chosen.report([*outcomes, *kept])
-        await task.commit(
-            result=result_of(everything, [*warnings, *silent, *notes], dry_run=request.dry_run)
-        )
+        result = result_of(everything, [*warnings, *silent, *notes], dry_run=request.dry_run)
+        await task.commit(result=with_plan(result, plan))
 
     def _advise_protection(self, copies: dict[VmId, Copy], outcomes: list[Outcome]) -> list[str]:
         names = defaultdict(list)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -17,6 +17,8 @@ from novacron.orchestration.frame.records.primaries import Handover, Primary
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.promises import Change
+from novacron.orchestration.host.task_plans import plan_losses
+from novacron.orchestration.nodes.past_vms import past_names_among
 from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.nodes.vm_history.census import away_vms
@@ -24,7 +26,6 @@ from novacron.orchestration.sites.copies.messages import LIST, OfCopy
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, Sites
 from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of
 from novacron.orchestration.sites.recovery import core, messages
-from novacron.orchestration.sites.recovery.departure_notes import change_of_departure, what_ends
 from novacron.orchestration.sites.recovery.departure_steps import RoundStep, StopStep
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.orchestration.sites.recovery.inspection import INSPECT_SECONDS
@@ -35,10 +36,12 @@ from novacron.orchestration.sites.recovery.messages import (
     OfferedVm,
     Outcome,
     result_of,
+    with_plan,
 )
 from novacron.orchestration.sites.recovery.primaries import Primaries, doubt_remedy
 from novacron.orchestration.sites.recovery.requests import SwitchSite
 from novacron.orchestration.sites.recovery.selection import Candidate, prerequisites, select
+from novacron.orchestration.sites.recovery.site_changes import change_of_departure
 from novacron.orchestration.sites.recovery.steps import SILENCE_SECONDS, NodeSteps, for_each
 from novacron.pacing import clock
 from novacron.record import Record
@@ -48,6 +51,9 @@ from novacron.tasks.traits import Traits
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Vm
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 RETRY_SECONDS: Final = 1.0
 CALL_SECONDS: Final = 20.0
@@ -113,15 +119,15 @@ class Switches:
     async def plan(self, request: SwitchSite) -> Change:
         site, vms = await self._choose(request)
         change = change_of_departure([vm for vm, _ in vms], site, restarts=True)
-        return change._replace(refine=partial(self._as_judged_by, site, vms, change))
+        return change._replace(refine=partial(self._as_judged_by, site, vms))
 
-    async def _as_judged_by(self, site: Pairing, vms: Sequence[Leaving], change: Change) -> Change:
-        """Only *site* knows what its grants take from the VMs, such as their published ports."""
+    async def _as_judged_by(self, site: Pairing, vms: Sequence[Leaving]) -> Change:
+        """Only *site* knows what its hosts and grants take from the VMs."""
         offer = Offer(token=new_id(), vms=_offered(vms))
         answer = await self._check_copied(site, vms, offer, is_real=False)
         _check_accepted(site, answer)
         notes = (f"{one.name}: {note}" for one in answer.vms for note in one.notes)
-        return change._replace(notes=[*change.notes, *notes])
+        return _judged(site, vms, answer)._replace(notes=[*notes])
 
     async def _choose(self, request: SwitchSite) -> tuple[Pairing, list[Leaving]]:
         cluster, local = self._context.cluster, self._host.inventory.vms
@@ -135,7 +141,9 @@ class Switches:
         staying = [
             one for id, one in known.items() if (self._primaries.of(id) or core.unmoved("")).is_here
         ]
-        ids = select(request, staying, "VM", {vm.name for vm in away_vms(cluster).values()})
+        taken = past_names_among(self._host.inventory, cluster, request.vms)
+        taken |= {vm.name for vm in away_vms(cluster).values()}
+        ids = select(request, staying, "VM", taken)
         what = f"cannot switch to site {site.name}"
         if len(ids) > MAX_SWITCHED_VMS:
             raise VmInvalidError(
@@ -192,7 +200,8 @@ class Switches:
         answer = await self._check_copied(site, vms, switch.offer, is_real=not request.dry_run)
         notes = [*answer.notes, *self._notes(switch)]
         if request.dry_run:
-            await task.commit(result=result_of(answer.vms, notes, dry_run=True))
+            plan = await plan_losses(self._context.hooks, _judged(site, vms, answer))
+            await task.commit(result=with_plan(result_of(answer.vms, notes, dry_run=True), plan))
             return
         await self._steps.will_use(task, [one.node for one in vms])
         # So that little is left for the round during which the VMs are down.
@@ -201,6 +210,7 @@ class Switches:
         switch = self._refreshed(switch)
         await self._steps.will_use(task, [one.node for one in switch.vms])
         notes = self._notes(switch)
+        plan = await plan_losses(self._context.hooks, _judged(site, switch.vms, answer))
         await self._begin(switch)
         try:
             await self._shut_down(switch)
@@ -209,23 +219,17 @@ class Switches:
             answer = await self._follow(switch, answer.node)
         except NovaCronError as exc:
             answer = Answer(node="", error=str(exc))
-        await self._conclude(switch, answer, [*answer.notes, *notes])
+        await self._conclude(switch, answer, [*answer.notes, *notes], plan)
 
     def _notes(self, switch: _Switch) -> list[str]:
-        notes = [
-            f"the snapshots of {vm.name} do not travel; they stay in this site's trash"
-            for vm, _ in switch.vms
-            if vm.has_lasting_snapshots()
-        ]
-        notes += what_ends(self._context.cluster, [vm for vm, _ in switch.vms], switch.site.id)
         grants = switch.site.grants
-        if not grants.admits_returns:
-            notes.append(
-                f"to get the VMs back, run here: novacron site edit {switch.site.name}"
-                + ("" if grants.storage_bytes else " --storage SIZE")
-                + ("" if grants.may_start else " --may-start")
-            )
-        return notes
+        if grants.admits_returns:
+            return []
+        return [
+            f"to get the VMs back, run here: novacron site edit {switch.site.name}"
+            + ("" if grants.storage_bytes else " --storage SIZE")
+            + ("" if grants.may_start else " --may-start")
+        ]
 
     async def _check_copied(
         self, site: Pairing, vms: Sequence[Leaving], offer: Offer, *, is_real: bool
@@ -359,7 +363,9 @@ class Switches:
             on_silence=lambda: switch.task.progress(f"waiting for site {site} to answer"),
         )
 
-    async def _conclude(self, switch: _Switch, answer: Answer, notes: list[str]) -> None:
+    async def _conclude(
+        self, switch: _Switch, answer: Answer, notes: list[str], plan: responses.Plan
+    ) -> None:
         """Only the other site's record decides, and not what its task has reported."""
         site, records = switch.site.name, {}
         problem = "; ".join(filter(None, [answer.error, *result_of(answer.vms)["failed"]]))
@@ -390,7 +396,12 @@ class Switches:
             else _failed(vm, "it stays here")
             for vm, _ in switch.vms
         ]
-        await switch.task.commit(result=result_of(outcomes, notes))
+        await switch.task.commit(result=with_plan(result_of(outcomes, notes), plan))
+
+
+def _judged(site: Pairing, vms: Sequence[Leaving], answer: Answer) -> Change:
+    verdicts = {one.id: one.lacks for one in answer.vms}
+    return change_of_departure([vm for vm, _ in vms], site, restarts=True, verdicts=verdicts)
 
 
 def _check_accepted(site: Pairing, answer: Answer) -> None:

@@ -71,7 +71,7 @@ class RecoveryServices(FeatureServices):
 
         chooser = CopyChooser(host, primaries, sites, inspector)
         arrivals = Arrivals(
-            host.tasks, steps, inspector, copies.copies, primaries, networks.networks
+            host.tasks, context.hooks, steps, inspector, copies.copies, primaries, networks.networks
         )
         Offers(host, context.own, sites, arrivals, self.hearing)
         self.trials = Trials(host.tasks, steps, chooser, inspector, networks)

@@ -8,6 +8,7 @@ from tests.orchestration.sites.recovery.test_two_sites import (
     done,
     grant,
     has_left,
+    send_round,
     sites,
 )
 from tests.waiting import until
@@ -76,17 +77,51 @@ async def test_the_plan_of_a_switch_says_what_the_other_site_would_drop(tmp_path
         await shown(dr, "held", state="ok")
         await idle(main)
         await main.call("PATCH", "vms/db", replicate_seconds=3600)
-        notes = "\n".join((await main.call("POST", "plans/sites/dr/switch", vms=["db"]))["notes"])
-        assert "db: it goes without its published ports" in notes
-        assert "replica of db holds at site dr only if" in notes
+        await send_round(main, "dr", "db")
+        await idle(main)
+        lost = {("db", "ends", "port", "tcp:18080"), ("db", "ends", "replica", "")}
+        assert await planned(main, "POST", "sites/dr/switch", vms=["db"]) == lost
+        promotion = await done(dr, "site-copies/promote", vms=["db"], dry_run=True)
+        assert _ended(promotion) == lost
+        assert "db loses its published port tcp:18080" in promotion["notes"]
+
+        result = await done(main, "sites/dr/switch", vms=["db"], **BY_FORCE)
+        assert _ended(result) == lost
+        assert "db loses its published port tcp:18080 at site dr" in result["notes"]
+
+
+def _ended(result):
+    effects = result["plan"]["effects"]
+    return {(one["vm"], one["outcome"], one["kind"], one["subject"]) for one in effects}
 
 
 async def test_a_migration_says_what_the_other_site_has_dropped(tmp_path):
     async with sites(tmp_path) as ([main], [dr]):
         await create(main, "db", publish=[{"host_port": 18080, "guest_port": 80}])
+        lost = {("db", "ends", "port", "tcp:18080")}
+        assert await planned(main, "POST", "vms/db/site-migration", site="dr") == lost
+        estimate = await main.call("POST", "vms/db/site-migration/plan", site="dr")
         result = await done(main, "vms/db/site-migration", site="dr")
-        assert "db: it goes without its published ports" in result["warning"]
+        assert _ended(result) == lost
+        for shown_to_user in (estimate, result):
+            assert "db loses its published port tcp:18080 at site dr" in shown_to_user["warning"]
         assert not (await dr.call("GET", "vms/db"))["publish"]
+
+
+async def test_the_name_of_a_former_copy_or_vm_is_no_prefix_of_an_id(tmp_path):
+    async with sites(tmp_path) as ([main], [dr]):
+        await create(main, "db")
+        id = (await main.call("GET", "vms/db"))["id"]
+        name = id[:6]
+        await main.call("POST", "site-protections", site="dr", vms=["db"])
+        await shown(dr, "held", state="ok")
+        await create(main, name)
+        await done(main, f"vms/{name}/site-migration", site="dr")
+        await done(dr, f"vms/{name}", "DELETE")
+        with pytest.raises(AssertionError, match=f"no copy has the name {name}"):
+            await dr.call("POST", "site-copies/promote", vms=[name], dry_run=True)
+        [row] = (await done(dr, "site-copies/promote", vms=[id[:8]], dry_run=True))["vms"]
+        assert row["name"] == "db"
 
 
 async def test_a_move_to_another_project_names_the_copies_that_end(tmp_path):

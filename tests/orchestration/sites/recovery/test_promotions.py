@@ -126,7 +126,7 @@ async def test_a_third_site_promotes_only_what_no_partner_has(tmp_path):
         for site in ("dr", "third"):
             await copy_to(main, site, "web", "db", "app")
         switched = await done(main, "sites/dr/switch", vms=["web"])
-        assert "novacron site protect web --to third" in switched["notes"][0]
+        assert switched["notes"][0] == "web loses its copies at site third"
         await until(lambda: has_left(main, "web"))
         await lose(main, dr, third)
         await done(dr, PROMOTE, vms=["db"])
