@@ -97,7 +97,7 @@ class TaskRunner:
             except NodeBusyError as error:
                 if error.key != "api.rate_limit":
                     raise
-                time.sleep(POLL_INTERVAL_SECONDS)  # The task goes on, so the command does too.
+                time.sleep(POLL_INTERVAL_SECONDS)  # The task continues, so the command does too.
         self.progress.close()
         self.ended.append(task)
         if not succeeded(task):

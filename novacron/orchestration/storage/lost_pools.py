@@ -118,7 +118,7 @@ class LostPools:
         endings: list[Ending] = []
         concerns = []
         for vm in vms:
-            # A pool may hold thousands of VMs, and the node must go on renewing its lease.
+            # A pool may hold thousands of VMs, and the node must continue renewing its lease.
             await trio.lowlevel.checkpoint()
             if found := [*_endings(vm, losses_of_vm(vm, self._inventory.images), name)]:
                 endings += found
