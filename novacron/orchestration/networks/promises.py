@@ -1,9 +1,9 @@
-"""Who can reach a VM's published ports, and whether the VMs that its firewall names exist."""
+"""Who can reach a VM's published ports, whether a gateway serves them, and its firewall's peers."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from ipaddress import ip_address
 
 from novacron.orchestration.host.promises import Ending, PlacedVm, Promise, Scene
@@ -15,13 +15,15 @@ from novacron.parsing.project_names import name_for
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Publish, Vm
 
 
-async def port_promises(scene: Scene, placed: PlacedVm) -> list[Promise]:
+async def port_promises(
+    lacks_gateway: Callable[[str], bool], scene: Scene, placed: PlacedVm
+) -> list[Promise]:
     vm = placed.spec
     published: dict[str, list[tuple[Nic, Publish]]] = defaultdict(list)
     for nic in vm.nics:
         for port in nic.publish:
             published[port_key(port)].append((nic, port))
-    ports = (_of_port(scene, vm, key, ports) for key, ports in published.items())
+    ports = (_of_port(scene, vm, key, ports, lacks_gateway) for key, ports in published.items())
     return [*ports, *_of_rules(scene, vm)]
 
 
@@ -39,7 +41,13 @@ def dropped_ports(had: Iterable[str], vm: Vm) -> list[Ending]:
     ]
 
 
-def _of_port(scene: Scene, vm: Vm, key: str, ports: list[tuple[Nic, Publish]]) -> Promise:
+def _of_port(
+    scene: Scene,
+    vm: Vm,
+    key: str,
+    ports: list[tuple[Nic, Publish]],
+    lacks_gateway: Callable[[str], bool],
+) -> Promise:
     """One host port may be published on several addresses."""
     promise = Promise(
         "port",
@@ -55,6 +63,9 @@ def _of_port(scene: Scene, vm: Vm, key: str, ports: list[tuple[Nic, Publish]]) -
         if nic.network and nic.network not in scene.view(NETWORKS):
             why = f"network {nic.network} does not exist"
             return promise._replace(why=why, remedy="create it with `novacron network create`")
+        if nic.network and lacks_gateway(nic.network):
+            why = f"network {nic.network} has no working gateway"
+            return promise._replace(why=why, remedy=f"see `novacron network show {nic.network}`")
     return promise
 
 

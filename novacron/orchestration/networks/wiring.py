@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from novacron.cluster.state.tolerance import why_no_failover
 from novacron.orchestration.feature import FeatureServices
@@ -34,7 +35,6 @@ class NetworkServices(FeatureServices):
     def __init__(self, host: Host, context: NodeContext, vms: VmServices) -> None:
         inventory, own, peers = host.inventory, context.own, context.peers
         topology = self.topology = NetworkTopology(context.cluster)
-        self.port_promises = port_promises
         self.availability = NetworkAvailability(topology)
         local_nics = self.local_nics = LocalNics(inventory, host.hypervisor, host.power)
         listeners = Listeners(own, peers, local_nics)
@@ -51,6 +51,7 @@ class NetworkServices(FeatureServices):
             lambda: host.admission.view([])["cordoned"],
             why_no_failover,
         )
+        self.port_promises = partial(port_promises, lambda name: name in self.gateways.missing)
         self.host_watch = HostWatch(
             topology,
             self.host_networks,

@@ -24,10 +24,11 @@ def vm(id, *ports, name="", network="inner", firewall=None):
     return PlacedVm(spec, "a", "a")
 
 
-async def promises(web, changed=None, peer=None):
+async def promises(web, changed=None, peer=None, without_gateway=()):
     vms = {"web": web, "app": peer or vm("app")}
     cluster = SimpleNamespace(view=lambda collection: {"inner": object()})
-    return await port_promises(ChangedScene(vms, cluster, Change(vms=changed or {}), {}), web)
+    scene = ChangedScene(vms, cluster, Change(vms=changed or {}), {})
+    return await port_promises(lambda name: name in without_gateway, scene, web)
 
 
 def denying(*rules, **more):
@@ -104,3 +105,12 @@ def test_what_a_nic_loses_with_its_networks_settings(old, new, titles):
     nics = [SimpleNamespace(vm_id="1", vm_name="web")]
     endings = endings_of_edit(network, network.model_copy(update=new), nics, filters)
     assert [one.title for one in endings] == titles
+
+
+async def test_a_port_holds_only_while_its_network_has_a_working_gateway():
+    async def why(network, *without_gateway):
+        [port] = await promises(vm("web", PORT, network=network), without_gateway=without_gateway)
+        return port.why
+
+    assert await why("inner", "inner") == "network inner has no working gateway"
+    assert await why("inner", "other") == await why(None, "inner") == ""
