@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Literal
 
 from novacron.files.stored import Stored, new_id
@@ -225,6 +226,8 @@ class BackupRestores:
 
         async def judged_again(vm: Vm) -> tuple[Vm, list[str]]:
             """The VM may have come back in another way while its disks were being copied."""
+            history = await self._hooks.vm_history.use()
+            await turn.enter_async_context(history.turn(saved, arguments.id))
             if returning is None or returning.origin.doubt:
                 return vm, []
             now = await self._origin_of(reader)
@@ -244,16 +247,17 @@ class BackupRestores:
         if notes:
             origin["warning"] = "; ".join(notes)
         chosen = name if request.name else ""
-        await self._imports.create_vm(
-            task,
-            arguments.id,
-            chosen,
-            pool,
-            unpack,
-            origin,
-            project=request.project,
-            finish=finish,
-        )
+        async with AsyncExitStack() as turn:
+            await self._imports.create_vm(
+                task,
+                arguments.id,
+                chosen,
+                pool,
+                unpack,
+                origin,
+                project=request.project,
+                finish=finish,
+            )
 
     async def _origin_of(self, reader: BackupReader) -> Origin:
         origin = await (await self._hooks.vm_history.use()).origin_of(reader.manifest.vm)

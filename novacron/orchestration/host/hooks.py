@@ -177,7 +177,10 @@ class Origin(Record):
 
 
 class VmHistory(Protocol):
-    """For a VM that comes back. Only ``follow_to`` changes anything."""
+    """For a VM that comes back. Only ``turn`` and ``follow_to`` change anything."""
+
+    def turn(self, original: Vm, vm_id: VmId) -> AbstractAsyncContextManager[None]:
+        """Keep other restores of *original* waiting while the block judges and saves the VM *vm_id*."""
 
     async def origin_of(self, original: Vm, *, is_leftover: bool = False) -> Origin:
         """*is_leftover*: it was not deleted here, so a node that is down may have it."""

@@ -124,6 +124,13 @@ class FolderRecovery:
         self, context: TaskContext, entry: TrashEntry, vm_id: VmId, name: str | None
     ) -> None:
         """Restore a folder as a new VM, with its snapshots and other entries; commit the task."""
+        assert entry.vm is not None
+        async with (await self._hooks.vm_history.use()).turn(entry.vm, vm_id):
+            await self._restore_as_vm(context, entry, vm_id, name)
+
+    async def _restore_as_vm(
+        self, context: TaskContext, entry: TrashEntry, vm_id: VmId, name: str | None
+    ) -> None:
         folder = entry.folder
         assert folder is not None
         assert entry.vm is not None

@@ -1,11 +1,14 @@
 """A VM that comes back from a backup in place of a deleted one, or beside it."""
 
 import pytest
+import trio
 
 from novacron.orchestration.backups.requests import RestoreAllBackups, RestoreBackup
 from novacron.orchestration.frame.requests import DeleteVm, EditVm
 from novacron.orchestration.host.hooks import SiteVm
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.nodes.vm_history.lines import line_of
+from novacron.orchestration.nodes.vm_history.turns import TURNS
 from novacron.orchestration.storage.requests import RestoreTrashEntry
 from novacron.vm.backups.reader import BackupReader
 from tests.orchestration.backups.nodes import back_up
@@ -55,6 +58,40 @@ async def test_it_does_not_start_by_itself_if_the_vm_leaves_the_trash_meanwhile(
     assert vm_named(a.inventory, "first").autostart == "always"
     assert (late.autostart, late.copied_from) == ("last", db.id)
     assert "has already come back as first, so db does not start with its node" in warning
+
+
+@pytest.mark.parametrize("on_two_nodes", [False, True])
+async def test_only_one_of_two_simultaneous_restores_is_the_heir(a, b, monkeypatch, on_two_nodes):
+    db = await create(a, "db", start=False, autostart="always")
+    await back_up(a)
+    entry, other = await to_trash(a, "db"), b if on_two_nodes else a
+    await until(lambda: db.id not in b.context.cluster.view(VMS), "the deletion's record")
+    unpack, clean_up_later = BackupReader.unpack, a.trash.revival.restores.clean_up_later
+    judged, unpacked, ended = trio.Event(), trio.Event(), trio.Event()
+
+    async def unpack_and_tell(*arguments):
+        result = await unpack(*arguments)
+        unpacked.set()
+        return result
+
+    async def linger_before_saving(*arguments, **options):
+        judged.set()
+        await unpacked.wait()
+        with trio.move_on_after(0.3):  # Without turns, the other restore would end meanwhile.
+            await ended.wait()
+        await clean_up_later(*arguments, **options)
+
+    monkeypatch.setattr(BackupReader, "unpack", unpack_and_tell)
+    monkeypatch.setattr(a.trash.revival.restores, "clean_up_later", linger_before_saving)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(bring_back, a, entry, "first")
+        await judged.wait()
+        late, warning = await restore(other)
+        ended.set()
+    assert vm_named(a.inventory, "first").autostart == "always"
+    assert (late.autostart, late.copied_from) == ("last", db.id)
+    assert "has already come back as first" in warning
+    await until(lambda: not a.context.cluster.view(TURNS), "the end of the turns")
 
 
 async def test_it_does_not_start_by_itself_if_another_cluster_made_the_backup(a):

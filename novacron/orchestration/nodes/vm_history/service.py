@@ -6,7 +6,7 @@ The ids in a record are replaced, as in schedules, so that gateways of every rel
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import cached_property, partial
 from typing import Final
 
@@ -26,6 +26,7 @@ from novacron.orchestration.nodes.vm_history.heirs import with_heir
 from novacron.orchestration.nodes.vm_history.kin import Kin
 from novacron.orchestration.nodes.vm_history.restore_notes import Restore, notes_on_restore
 from novacron.orchestration.nodes.vm_history.returns import judge_origin
+from novacron.orchestration.nodes.vm_history.turns import RestoreTurns
 from novacron.units import VmId
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Vm
@@ -43,6 +44,7 @@ class VmHistoryService:
         self._inventory = inventory
         self._cluster, self._own, self._hooks = context.cluster, context.own, context.hooks
         self._peers = context.peers
+        self._turns = RestoreTurns(context.cluster, inventory, context.own.id)
         self.controller = Controller(
             "update references to restored VMs",
             self._follow,
@@ -54,6 +56,10 @@ class VmHistoryService:
     @cached_property
     def _kin(self) -> Kin:
         return Kin(self._cluster, self._inventory, self._own)
+
+    def turn(self, original: Vm, vm_id: VmId) -> AbstractAsyncContextManager[None]:
+        is_shared = self._cluster.is_in_cluster and self._has_quorum()
+        return self._turns.taking(original, vm_id, is_shared=is_shared)
 
     async def origin_of(self, original: Vm, *, is_leftover: bool = False) -> Origin:
         with suppress(NovaCronError), trio.move_on_after(RECORDS_SECONDS):
