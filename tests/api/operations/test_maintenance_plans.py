@@ -78,4 +78,7 @@ async def test_a_cordon_concerns_the_vms_that_could_fail_over_to_the_node(
         assert (await plan_of(pair.a, "POST", path))["notes"] == []
     assert changes == [([context.own.id], [db["id"]])] * 2
     monkeypatch.setattr(maintenance, "MAX_CHECKED_VMS", 0)
+    for path in ("/node/cordon", "/node/drain"):
+        assert (await plan_of(pair.a, "POST", path))["notes"] == []
+        assert changes[-1] == ([context.own.id], [db["id"]])
     assert "vm check" in (await make(pair.a, "POST", "/node/cordon"))["plan"]["notes"][0]

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from novacron.api.operations.operation import Group
 from novacron.orchestration.availability.drains.component import Drains
+from novacron.orchestration.availability.failover.component import VmFailover
 from novacron.orchestration.host.promises import Change
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.promises.component import Promises
@@ -19,12 +20,12 @@ if TYPE_CHECKING:
     from novacron.units import VmId
 
 MAX_CHECKED_VMS: Final = 500
-"""A cordon concerns the fail-over of every other node's VMs, and must not wait for thousands."""
+"""A cordon concerns the fail-over of every other node's VMs. Only its dry run waits for thousands."""
 
 
 class Changes(Group):
     async def node_cordon(self, caller: Caller, request: Cordon) -> Change:
-        return self._of_cordon()
+        return self._bounded(self._of_cordon())
 
     async def node_drain(self, caller: Caller, request: DrainNode) -> Change:
         drainer = (await self._use(Drains)).drainer
@@ -35,7 +36,7 @@ class Changes(Group):
         if request.for_shutdown:
             # The host has no time to spare, and its VMs return with it.
             return Change(refine=describe)
-        return (await describe())._replace(check=drainer.check_idle)
+        return self._bounded(await describe())._replace(check=drainer.check_idle)
 
     async def cluster_rebalance(self, caller: Caller, request: Rebalance) -> Change:
         rebalancer = (await self._use(Drains)).rebalancer
@@ -52,7 +53,11 @@ class Changes(Group):
         migrations = await self.of_migrations(destinations)
         if request.for_shutdown and not destinations:
             return migrations
-        return self._of_cordon()._replace(vms=migrations.vms, unknown=migrations.unknown)
+        if not destinations:
+            return self._of_cordon()
+        return self._of_cordon()._replace(
+            vms=migrations.vms, unknown=migrations.unknown, components=()
+        )
 
     async def of_migrations(self, destinations: Mapping[VmId, Node]) -> Change:
         """All at once, so that two VMs which follow each other to one node lose nothing."""
@@ -79,11 +84,20 @@ class Changes(Group):
             if record.spec.get("on_node_loss") == "restart"
             if not record.spec.get("replicate_seconds")
         ]
-        change = Change(cordoned_nodes=[context.own.id], concerns=concerns)
-        if len(concerns) <= MAX_CHECKED_VMS:
-            return change
-        note = (
-            f"the {len(concerns)} VMs with fail-over on other nodes were not checked; "
-            f"`novacron vm check` names those that could only go to {context.own.name}"
+        return Change(
+            cordoned_nodes=[context.own.id], concerns=concerns, components=[VmFailover.name]
         )
-        return change._replace(concerns=(), notes=[note])
+
+    def _bounded(self, change: Change) -> Change:
+        """Leave it to the dry run to check more VMs than the operation itself can wait for."""
+        if len(change.concerns) <= MAX_CHECKED_VMS:
+            return change
+
+        async def complete() -> Change:
+            return change
+
+        note = (
+            f"the {len(change.concerns)} VMs with fail-over on other nodes are checked only by a dry run; "
+            f"`novacron vm check` names those that could only go to {self._orchestration.context.own.name}"
+        )
+        return change._replace(concerns=(), notes=[note], refine=complete)
