@@ -103,11 +103,9 @@ def of_hardware(change: Change, before: Vm, after: Vm | None) -> Iterator[respon
         [*after.disks, *after.snapshots, *after.nics] if after else []
     )
     kept = {part.id for part in parts}
-    # Only the task can tell, once the guest has released the disk.
-    unless = " (or permanently, if it was never written)" if after and is_trashed else ""
     for disk in before.disks:
         if disk.kind == "disk" and disk.id not in kept:
-            predicate = f"loses disk {disk.name} {fate}{unless}"
+            predicate = f"loses disk {disk.name} {fate}"
             yield _effect(before, outcome, "disk", disk.name, predicate)
     for snapshot in before.visible_snapshots():
         if snapshot.id not in kept and not snapshot.temporary:

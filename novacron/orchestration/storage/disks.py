@@ -19,7 +19,7 @@ from novacron.orchestration.host.costs import (
     cost_of_disks,
     disks_of,
 )
-from novacron.orchestration.host.promises import Change, Removal
+from novacron.orchestration.host.promises import Change
 from novacron.orchestration.host.unfinished_disks import check_may_run
 from novacron.orchestration.storage.requests import AddDisk, LimitDisk, RemoveDisk, ResizeDisk
 from novacron.orchestration.storage.restores import VmRestores
@@ -417,7 +417,7 @@ class Disks:
         _check_disk_removable(vm, disk)
         return await self._enqueue_disk_task(RemoveDiskTask(id=vm.id, disk=disk.id), vm, caller)
 
-    def plan_remove(self, request: RemoveDisk) -> Change:
+    async def plan_remove(self, request: RemoveDisk) -> Change:
         vm, disk = self._find_disk(request)
 
         async def check() -> None:
@@ -426,8 +426,23 @@ class Disks:
             if self._power.state(vm.id).has_qemu and disk in writable_disks(vm):
                 _check_hot_pluggable(vm, disk, "remove")
 
-        removal: Removal = "destroys" if disk.pool in self._pools.given_up else "trashes"
-        return Change(edited=[_without_disk(vm, disk)], removal=removal, check=check)
+        change = Change(edited=[_without_disk(vm, disk)], removal="trashes", check=check)
+        if disk not in writable_disks(vm):
+            return change
+        if disk.pool in self._pools.given_up:
+            return change._replace(removal="destroys")
+        if self._pools.absence_error([disk.pool]) or await self._has_data(disk):
+            return change
+        note = f"disk {disk.name} was never written, so the trash does not keep it"
+        if self._power.state(vm.id).has_qemu:
+            # The guest may write until it has released the disk, and QEMU caches the first write.
+            note = f"disk {disk.name} seems never to have been written; if so, the trash does not keep it"
+            return change._replace(notes=[note])
+        return change._replace(removal="destroys", notes=[note])
+
+    async def _has_data(self, disk: Disk) -> bool:
+        overlay = await trash_of(self._pools.get(disk.pool)).read_overlay(disk.file)
+        return overlay is not None and bool(overlay.written or overlay.backing_overlay)
 
     async def _run_remove_disk_task(self, context: TaskContext, arguments: RemoveDiskTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
@@ -446,8 +461,7 @@ class Disks:
         with trio.CancelScope(shield=True):
             entry = None
             if writable and disk.pool not in self._pools.given_up:
-                overlay = await trash_of(self._pools.get(disk.pool)).read_overlay(disk.file)
-                if overlay is not None and (overlay.written or overlay.backing_overlay):
+                if await self._has_data(disk):
                     entry = displaced_disk(
                         vm, disk, new_id(), self._trash.new_marker("disk-remove")
                     )

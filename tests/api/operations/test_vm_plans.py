@@ -164,10 +164,18 @@ async def test_snapshots_and_the_trash_name_the_data_that_goes(node: Node) -> No
     assert effects(plan) == {("web", "destroys", "snapshot", "early")}
     plan = await plan_of(node, "DELETE", "/vms/web/disks/data")
     assert effects(plan) == {("web", "trashes", "disk", "data")}
-    assert plan["effects"][0]["text"].endswith("trash (or permanently, if it was never written)")
     [entry] = (await make(node, "DELETE", "/vms/web/disks/data"))["result"]["trash"]
     plan = await plan_of(node, "DELETE", f"/trash/{entry['id']}")
     assert effects(plan) == {("web", "destroys", "trash_entry", entry["id"])}
+
+
+async def test_a_disk_that_was_never_written_is_not_promised_to_the_trash(node: Node) -> None:
+    await create_vm(node)
+    await make(node, "POST", "/vms/web/disks", name="data", size_bytes=MIB)
+    plan = await plan_of(node, "DELETE", "/vms/web/disks/data")
+    assert effects(plan) == {("web", "destroys", "disk", "data")}
+    assert plan["notes"] == ["disk data was never written, so the trash does not keep it"]
+    assert (await make(node, "DELETE", "/vms/web/disks/data"))["result"]["trash"] == []
 
 
 async def test_a_protected_vm_loses_a_disk_at_no_door(node: Node) -> None:

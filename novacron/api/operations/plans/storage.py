@@ -31,7 +31,7 @@ class Changes(Group):
         )
 
     async def vm_disk_remove(self, caller: Caller, request: requests.RemoveDisk) -> Change:
-        return (await self._use(Storage)).disks.plan_remove(request)
+        return await (await self._use(Storage)).disks.plan_remove(request)
 
     async def vm_cdrom_change(self, caller: Caller, request: ChangeCdrom) -> Change:
         return (await self._use(VmImages)).cdroms.plan_change(request)
