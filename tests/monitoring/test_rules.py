@@ -11,6 +11,7 @@ import pytest
 
 from novacron.monitoring.alerts.core import AlertEvaluator
 from novacron.monitoring.alerts.rules import SHIPPED, load
+from novacron.orchestration.host.failover_checks import why_replica_behind
 
 # No range is a multiple of it: releases of Prometheus differ on samples at a range's very edge.
 STEP = 47
@@ -235,3 +236,12 @@ def test_a_faulty_file_leaves_the_shipped_rules(tmp_path: Path, content: bytes, 
     rules, [problem] = load([str(tmp_path / "own")])
     assert rules
     assert said in problem
+
+
+def test_the_alert_for_an_old_replica_fires_at_the_age_at_which_its_promise_breaks() -> None:
+    [rule] = [one for one in load().rules if one.name == "NovaCronReplicaBehind"]
+    assert rule.query.text.endswith("> 2 * novacron_vm_replica_interval_seconds")
+    fires_at = 1000 + 2 * 60 + rule.for_seconds
+    replica = {"node": "b", "copied_at": 1000, "why": ""}
+    assert not why_replica_behind(replica, 60, (), fires_at)
+    assert why_replica_behind(replica, 60, (), fires_at + 1)
