@@ -144,7 +144,7 @@ class Cluster(Group):
         return {"nodes": await self._simulate_losses(())}
 
     @operation("cluster.vm.check", "GET /cluster/vm-checks", action="vm.read")
-    @members("ids failing", shows="vm_checks")
+    @members("ids failing list_targets", shows="vm_checks")
     async def check_vms(self, caller: Caller, request: CheckVms) -> responses.VmChecks:
         """Check that what was asked for the VMs of all nodes holds, such as fail-over and backups.
 

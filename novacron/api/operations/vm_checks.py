@@ -14,6 +14,7 @@ from novacron.api.operations.remote_vms import list_remote_vms
 from novacron.errors import NovaCronError
 from novacron.orchestration.availability.failover.component import VmFailover
 from novacron.orchestration.availability.failover.takeovers import STOPPED_REPLICA
+from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.host.promises import FailoverOutcome
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.nodes.vm_history.listings import Listings
@@ -74,8 +75,11 @@ class VmChecker(Group):
         up = nodes | {context.own.name: context.own.id}
         only = [id for name, id in up.items() if name in losing]
         losses = None
-        if (is_whole or only) and not context.is_standalone:
-            losses = await _forecast(simulate_losses, () if is_whole else only, unchecked)
+        async with trio.open_nursery() as nursery:
+            if request.list_targets:
+                nursery.start_soon(self._list_targets, vms, bool(scope.is_member), unchecked)
+            if (is_whole or only) and not context.is_standalone:
+                losses = await _forecast(simulate_losses, () if is_whole else only, unchecked)
         forecast = _outcomes(losses or (), hides_obstacles=bool(scope.is_member or scope.others))
         by_node: dict[str, list[VmId]] = defaultdict(list)
         for vm in vms:
@@ -96,6 +100,20 @@ class VmChecker(Group):
             "unchecked": unchecked,
         }
         return response | {"forecast": losses} if is_whole and losses else response
+
+    async def _list_targets(
+        self, vms: Sequence[responses.VmSummary], hides_causes: bool, unchecked: list[str]
+    ) -> None:
+        """Adds to *unchecked* for each target that fails. The causes may name its location."""
+        try:
+            checks = (await self._use(Backups)).target_checks
+        except VmUnavailableError:
+            return  # Each VM's report names the component.
+        for name, why in sorted((await checks.check([vm["id"] for vm in vms])).items()):
+            cause = "an administrator can see why" if hides_causes else why
+            unchecked.append(
+                f"cannot tell whether backup target {name} still has the backups: {cause}"
+            )
 
     async def _list_vms(
         self, projects: Collection[str] | None

@@ -45,7 +45,8 @@ def _fetch_named(client: NodeClient, names: list[str]) -> responses.VmChecks:
     known = {vm["id"]: vm["name"] for vm in (fetch_vm(client, name) for name in names)}
     ids, vms, unchecked = [*known], [], []
     for start in range(0, len(ids), IDS_PER_REQUEST):
-        part = fetch_checks(client, f"ids={','.join(ids[start : start + IDS_PER_REQUEST])}")
+        some = ",".join(ids[start : start + IDS_PER_REQUEST])
+        part = fetch_checks(client, f"list_targets=true&ids={some}")
         vms += part["vms"]
         unchecked += part["unchecked"]
     found = {vm["id"] for vm in vms}
@@ -61,7 +62,9 @@ def check_vms(args: argparse.Namespace) -> int:
             checks["unchecked"] = _unchecked(checks)
             checks["vms"] = [vm for vm in checks["vms"] if not vm["ok"]]
     else:
-        checks = fetch_checks(client, "failing=true" if args.failing else "")
+        checks = fetch_checks(
+            client, "list_targets=true" + ("&failing=true" if args.failing else "")
+        )
     print_result(args, checks, lambda: _format_checks(client, checks))
     unchecked = _unchecked(checks)
     print_warning(args, [f"not checked: {cell(why)}" for why in unchecked])

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
 import trio
 
 from novacron.cluster.state.errors import StateError
-from novacron.orchestration.backups import core, lineage
+from novacron.orchestration.backups import core, last_backups, lineage
 from novacron.orchestration.backups.holds import BackupHolds
 from novacron.orchestration.backups.lineage import Projects
 from novacron.orchestration.backups.ownership import Owners
 from novacron.orchestration.backups.records import (
     GIFTS,
+    LAST_BACKUPS,
     STATUS,
     TARGETS,
     BackupStatus,
@@ -130,8 +131,25 @@ class BackupLibrary:
         """Open a target, and list the backups of all VMs or of one."""
         if task is not None:
             task.progress(f"listing the backups in {name}")
-        repository = self.repository(await self.find_target(name), task)
-        return repository, self.with_owners(await repository.index(vm_id))
+        target = await self.find_target(name)
+        repository = self.repository(target, task)
+        index = await (
+            repository.index(vm_id) if vm_id else self.list_all(target, repository.index)
+        )
+        return repository, self.with_owners(index)
+
+    async def list_all(self, target: Target, read: Callable[[], Awaitable[Index]]) -> Index:
+        """Return the listing of all backups that *read* makes, and correct the records by it."""
+        baseline = last_backups.Baseline(self.cluster, target, self.cluster_id())
+        try:
+            index = await read()
+        except VmNotFoundError:
+            last_backups.note_repository(self.cluster, target, self.restic_node.name)
+            raise
+        last_backups.note_repository(self.cluster, target, "")
+        for key, correction in baseline.corrections(index).items():
+            self.cluster.publish(LAST_BACKUPS, key, correction)
+        return index
 
     def owners(self, gifts: Mapping[str, Gifts] | None = None) -> Owners:
         """Return who owns which backup; do not keep it across ``await``."""

@@ -1,7 +1,7 @@
 """What schedules and backups promise a VM, by the rules of ``backup status``.
 
 That command lists the targets. This reads what the nodes have recorded of their backups, deletions
-and verifications, and so misses what has happened to a target behind their backs.
+and verifications, which each listing of a target corrects.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from novacron.orchestration.backups.records import (
     LAST_BACKUPS,
     MEMBER_SCHEDULES,
     SCHEDULES,
+    TARGET_CHECKS,
     TARGETS,
     LastBackup,
     Schedule,
@@ -127,6 +128,10 @@ class BackupPromises:
         if self._owner(scene, vm, made_of, last) != project_of(vm.name):
             why = "its last backup belongs to another project"
             return promise._replace(why=why, remedy=remedy, is_awaited=True)
+        check = last_backups.check_of(target, scene.view(TARGET_CHECKS).get(target.name))
+        if check.missing_at > last.created_at:
+            why = f"{check.missing_on} has found no repository in backup target {target.name}"
+            return promise._replace(why=why, remedy="see `novacron backup status`")
         if damage := findings.standing_damage(self._log.of(target, made_of)):
             why = findings.describe(damage, target.name)
             return promise._replace(why=why, remedy=f"{remedy} --full")

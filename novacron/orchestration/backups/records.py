@@ -228,6 +228,18 @@ class LastBackup(SharedRecord):
     project_id: str = ""
 
 
+class TargetCheck(SharedRecord):
+    """What the nodes' listings have found of a target as a whole. The key is its name."""
+
+    location: str
+    claimed_at: float = 0.0
+    """When a node last took its turn to list the target."""
+    missing_at: float = 0.0
+    """When a node found no repository there; 0 once one has listed it again."""
+    missing_on: str = ""
+    """The name of that node."""
+
+
 def _describe_omitted_target(key: str, target: Target) -> Note:
     location = target.location
     words = ["novacron", "backup", "target", "add", target.name, location.url]
@@ -279,4 +291,5 @@ STATUS = Collection("backup-status", BackupStatus, BOOKKEEPING)
 GIFTS = Collection("backup-gifts", Gifts, BOOKKEEPING)
 """By the id of the VM in the backups."""
 LAST_BACKUPS = Collection("last-backups", LastBackup, BOOKKEEPING)
+TARGET_CHECKS = Collection("backup-target-checks", TargetCheck, BOOKKEEPING)
 VERIFICATIONS = Collection("backup-verifications", Verifications, BOOKKEEPING)

@@ -147,10 +147,11 @@ class BackupOverview:
             with responding(target, self._library.restic_node.name):
                 async with self._slots[target.name]:
                     with trio.move_on_after(UNCACHED_SECONDS):
-                        index = await repository.uncached_index()
+                        index = await self._library.list_all(target, repository.uncached_index)
                     if index is None:
                         # Thousands of files, far away. The target still says which of them exist.
-                        index, is_cached = await repository.index(), True
+                        index = await self._library.list_all(target, repository.index)
+                        is_cached = True
                     free_bytes = await repository.free_bytes()
         except NovaCronError as exc:
             unreachable = (

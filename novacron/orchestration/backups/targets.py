@@ -222,7 +222,7 @@ class BackupTargets:
         try:
             with responding(target, repository.node):
                 async with self._listings:
-                    return await repository.index()
+                    return await self._library.list_all(target, repository.index)
         except VmUnresponsiveError as exc:
             if await repository.count_cached_snapshots() <= cached:
                 raise

@@ -22,6 +22,7 @@ from novacron.orchestration.backups.runner import ScheduleRunner
 from novacron.orchestration.backups.schedule_follower import ScheduleFollower
 from novacron.orchestration.backups.schedules import BackupSchedules
 from novacron.orchestration.backups.status import BackupOverview
+from novacron.orchestration.backups.target_checks import TargetChecks
 from novacron.orchestration.backups.target_secrets import TargetSecrets
 from novacron.orchestration.backups.targets import BackupTargets
 from novacron.orchestration.backups.verification import BackupVerification
@@ -60,6 +61,7 @@ class BackupServices(FeatureServices):
         self.locks = TargetLocks(library, copies, context.peers, host.tasks)
         self.probes = TargetProbes(library, context)
         self.targets = BackupTargets(library, host.tasks)
+        self.target_checks = TargetChecks(library)
         self.target_secrets = TargetSecrets(context.cluster)
         self.removed_targets = RemovedTargets(host, context.cluster)
         log = VerificationLog(library, host.events)
@@ -102,4 +104,5 @@ class BackupServices(FeatureServices):
             self.verification_runner.controller,
             self.removed_targets.controller,
             self.target_secrets.controller,
+            self.target_checks.controller,
         )

@@ -24,6 +24,10 @@ class CheckVms(Request):
         description="Only the VMs with these ids, separated by commas, in whichever project. Unknown ones are left out.",
     )
     failing: bool = Field(False, description="Only the VMs for which something does not hold.")
+    list_targets: bool = Field(
+        False,
+        description="List the backup targets first, for up to 8 s, instead of relying on their last listings.",
+    )
 
 
 class OfVmName(Request):

@@ -25,10 +25,12 @@ from novacron.record import Record
 from novacron.units import VmId
 
 if TYPE_CHECKING:
+    from novacron.cluster.state.store import Revision
     from novacron.orchestration.frame.cluster_records import ClusterRecords
     from novacron.orchestration.host.hooks import Hook
     from novacron.orchestration.promises.known_vms import KnownVms
 
+CATCH_UP_SECONDS: Final = 1.0
 _NO_QUORUM: Final = (
     "this node has no quorum, so schedules, protections and the VMs of other nodes may have changed "
     "unseen, and a fail-over or `vm recover` may lack what changes here until the quorum returns"
@@ -85,8 +87,16 @@ class PromiseChecker:
         """Whether the cluster's records, such as networks and schedules, would seem not to exist."""
         return self._cluster.is_starting
 
-    async def wait_for_records(self) -> None:
-        await self._cluster.load()
+    @property
+    def last_commit(self) -> Revision | None:
+        """Of this node's latest change to a record, such as a correction by a target's listing."""
+        return collections.last_commit if (collections := self._cluster.started) else None
+
+    async def wait_for_records(self, revision: Revision | None) -> None:
+        """Wait until they are loaded, and briefly until they have all up to *revision*."""
+        if collections := await self._cluster.load():
+            with trio.move_on_after(CATCH_UP_SECONDS):
+                await collections.catch_up(revision)
 
     def why_stale(self) -> str:
         """Return why this node's copy of the cluster's records may be out of date, if it may."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 
+from novacron.cluster.state.store import Revision
 from novacron.errors import NovaCronError
 from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage, ask_each
 from novacron.orchestration.frame.peers import Peers, UnknownRequestError
@@ -32,6 +33,8 @@ class PromisesRequest(PeerMessage):
     ids: tuple[VmId, ...]
     forecast: dict[VmId, tuple[str, str]] = {}  # noqa: RUF012
     """The fields of :class:`FailoverOutcome`, by VM id."""
+    revision: tuple[int, int] | None = None
+    """The last change of a record by the asking node, which the report must account for."""
 
 
 class PromisesResponse(PeerMessage):
@@ -98,12 +101,13 @@ class PromiseReports:
         This node judges the VMs of those.
         """
         found: dict[VmId, responses.VmPromises] = {}
+        revision = self._checker.last_commit
 
         async def ask(node: str) -> None:
             for start in range(0, len(by_node[node]), VMS_PER_CALL):
                 ids = tuple(by_node[node][start : start + VMS_PER_CALL])
                 outcomes = {id: (one.node, one.why) for id in ids if (one := forecast.get(id))}
-                request = PromisesRequest(ids=ids, forecast=outcomes)
+                request = PromisesRequest(ids=ids, forecast=outcomes, revision=revision)
                 response = await PROMISES.call(self._peers, node, request)
                 for id, report in response.vms.items():
                     found[id] = cast("responses.VmPromises", report)
@@ -120,7 +124,9 @@ class PromiseReports:
         }
 
     async def _serve(self, node: str, request: PromisesRequest) -> PromisesResponse:
-        await self._checker.wait_for_records()
+        await self._checker.wait_for_records(
+            Revision(*request.revision) if request.revision else None
+        )
         forecast = {id: FailoverOutcome(*one) for id, one in request.forecast.items()}
         found = await self.of_vms(request.ids, forecast)
         return PromisesResponse(vms={id: {**one} for id, one in found.items()})

@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from novacron.orchestration.availability.failover.component import VmFailover
+from novacron.orchestration.backups.target_checks import TargetChecks
 from novacron.orchestration.frame.peers import UnknownRequestError
 from novacron.orchestration.promises import metrics, reports
 from novacron.orchestration.promises.checker import PromiseChecker
@@ -133,3 +134,15 @@ async def test_all_nodes_are_checked_also_older_ones_and_members_see_only_their_
     monkeypatch.setattr(stranded, "find", AsyncMock(return_value=web["id"]))
     shown = await a.get("/vms/shop_web")
     assert (shown["stranded"], shown["promises"]) == (True, checks["vms"][2]["promises"])
+
+
+async def test_a_target_that_cannot_be_listed_is_unchecked(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    web, check = await create_vm(node, "web"), AsyncMock(return_value={"vault": "no route"})
+    monkeypatch.setattr(TargetChecks, "check", check)
+    assert (await node.get("/cluster/vm-checks"))["unchecked"] == []
+    assert (await node.get("/cluster/vm-checks?list_targets=true"))["unchecked"] == [
+        "cannot tell whether backup target vault still has the backups: no route"
+    ]
+    check.assert_awaited_once_with([web["id"]])

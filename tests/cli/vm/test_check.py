@@ -23,7 +23,7 @@ def checks(*promises, unchecked=()):
 
 
 def test_a_broken_promise_has_its_cause_and_remedy_and_fails(rest, novacron):
-    rest.by_path["/api/v1/cluster/vm-checks"] = checks(HELD, PARTED)
+    rest.by_path["/api/v1/cluster/vm-checks?list_targets=true"] = checks(HELD, PARTED)
     status, out, _ = novacron("vm", "check")
     assert status == 1
     assert "web  yes    replica every 5 min: on b, 3 s old\n" in out
@@ -35,10 +35,12 @@ def test_a_broken_promise_has_its_cause_and_remedy_and_fails(rest, novacron):
 def test_what_was_not_checked_is_named_and_is_no_success(rest, novacron):
     rest.by_path["/api/v1/vms/web"] = 200, {"id": "1", "name": "web"}
     rest.by_path["/api/v1/vms/db"] = 200, {"id": "2", "name": "db"}
-    rest.by_path["/api/v1/cluster/vm-checks?ids=1,2"] = checks(HELD, unchecked=["c is unreachable"])
+    rest.by_path["/api/v1/cluster/vm-checks?list_targets=true&ids=1,2"] = checks(
+        HELD, unchecked=["c is unreachable"]
+    )
     status, _, err = novacron("vm", "check", "web", "db")
     assert (status, err) == (3, "not checked: c is unreachable\nnot checked: no node reports db\n")
-    _, body = rest.by_path["/api/v1/cluster/vm-checks?ids=1"] = checks(HELD)
+    _, body = rest.by_path["/api/v1/cluster/vm-checks?list_targets=true&ids=1"] = checks(HELD)
     assert novacron("vm", "check", "web")[0] == 0
     body["vms"][0]["unchecked"] = ["component backups is down"]
     status, out, err = novacron("vm", "check", "web", "--failing")

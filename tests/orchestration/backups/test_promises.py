@@ -1,12 +1,16 @@
 """What schedules and backups promise a VM, by the records of two nodes with real restic."""
 
+from pathlib import Path
+
 import pytest
 import trio.testing
 
 from novacron.files.stored import new_id
+from novacron.orchestration.backups import last_backups, target_checks
 from novacron.orchestration.backups.records import LAST_BACKUPS, STATUS, TARGETS
 from novacron.orchestration.backups.requests import (
     GiveBackups,
+    ListBackups,
     OfBackup,
     RestoreBackup,
     SetBackupSchedule,
@@ -16,6 +20,7 @@ from novacron.orchestration.host.promises import Change
 from novacron.orchestration.projects.requests import CreateProject, EditProject
 from novacron.orchestration.promises.component import Promises
 from novacron.pacing import clock
+from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError
 from tests.orchestration.backups.nodes import back_up
 from tests.orchestration.backups.test_runner import set_schedule
@@ -78,6 +83,72 @@ async def test_another_node_knows_the_last_backup_until_it_is_deleted(a, b, monk
     assert (await faults(b, db))["schedule"] == "its last backup to vault failed: full"
     await b.backups.schedules.set_paused("nightly", True)
     assert await faults(b, db) == {"schedule": "the schedule is paused"}
+
+
+async def test_listings_find_what_has_happened_to_a_target_outside_novacron(a, b, monkeypatch):
+    await create(a, "db", start=False)
+    db, created_at = vm_named(a.inventory, "db"), (await back_up(a))["backup"]["created_at"]
+    await set_schedule(a, all=True)
+    await recorded(b, db, created_at)
+    await until(lambda: db.id in b.context.cluster.view(STATUS), "the VM's status")
+    await until(lambda: b.backups.schedules._library.schedules, "the schedule")
+    vault = Path(b.context.cluster.view(TARGETS)["vault"].location.url)
+
+    async def checked():
+        assert await b.backups.target_checks.check([db.id]) == {}
+        return (await faults(b, db))["backup"]
+
+    moved = vault.rename(vault.with_name("moved"))
+    assert await checked() == "b has found no repository in backup target vault"
+    moved.rename(vault)
+    hidden = (vault / "snapshots").rename(vault / "hidden")
+    (vault / "snapshots").mkdir()
+    assert await checked() == "it has no backup in vault"
+    hidden.replace(vault / "snapshots")
+    await a.backups.targets.list_backups(ListBackups(target="vault"))
+    await recorded(b, db, created_at)
+    assert (await faults(b, db))["backup"] == ""
+
+    async def hang(repository):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(Repository, "index", hang)
+    monkeypatch.setattr(target_checks, "CHECK_SECONDS", 0.01)
+    assert await b.backups.target_checks.check([db.id]) == {"vault": "no result within 0.01 s"}
+    assert await b.backups.target_checks.check([new_id()]) == {}
+    assert (await faults(b, db))["backup"] == ""
+
+
+async def test_a_listing_does_not_undo_a_backup_that_ends_meanwhile(a):
+    await create(a, "db", start=False)
+    db, library = vm_named(a.inventory, "db"), a.backups.schedules._library
+    _, empty = await library.open(None, "vault")
+    await recorded(a, db, (await back_up(a))["backup"]["created_at"])
+    baseline = last_backups.Baseline(library.cluster, library.targets["vault"], "")
+    [(key, correct)] = baseline.corrections(empty).items()
+    old = library.cluster.view(LAST_BACKUPS)[key]
+    newer = old.model_copy(update={"created_at": old.created_at + 1})
+    assert (correct(old).created_at, correct(newer)) == (0, newer)
+
+
+async def test_one_node_lists_a_target_in_each_interval(a, b, monkeypatch):
+    listings = []
+
+    async def note(checks, target):
+        listings.append(target.name)
+
+    async def poll():
+        async with trio.open_nursery() as nursery:
+            for parts in (a, b, a):
+                nursery.start_soon(parts.backups.target_checks._list_if_due, "vault")
+        return len(listings)
+
+    await until(lambda: "vault" in b.context.cluster.view(TARGETS), "the target")
+    monkeypatch.setattr(target_checks.TargetChecks, "_list", note)
+    assert [await poll(), await poll()] == [1, 1]
+    later = clock.wall() + target_checks.INTERVAL_SECONDS
+    monkeypatch.setattr(clock, "wall", lambda: later)
+    assert await poll() == 2
 
 
 async def test_a_later_target_of_one_name_has_none_of_the_backups(a, tmp_path):
