@@ -122,7 +122,7 @@ def test_the_form_has_the_defaults_of_the_command_line(
 
     browser.click("Create VM")
     browser.wait_for_text("The VM will be behind NAT", DIALOG)
-    browser.wait_for_text("it needs 3 nodes, and this cluster has 1", DIALOG)
+    browser.wait_for_text("Fail-over is off", DIALOG)
     look(browser, "create-behind-nat")
     assert is_in_sight(browser, "[name=pool], [name=on_node_loss], [name=network], .verdict")
     browser.click("Use network office")
@@ -164,7 +164,7 @@ def test_a_member_installs_a_vm_deletes_it_and_gets_it_back(
     delete_and_restore(browser, node)
     create_with_password_and_policies(browser, node, tmp_path)
     change_policies_and_clone(browser, node)
-    turn_fail_over_on(browser, node)
+    turn_fail_over_on(browser)
     assert not node.ask("audit?search=forbidden")["records"]
 
 
@@ -199,16 +199,16 @@ def install_from_an_iso(browser: Browser, node: LocalNode, tmp_path: Path) -> No
 
     visit(browser, "VMs")
     act(browser, "Create VM", "Create", {"Name": "box", "Memory": "64M", "On node": "Restart"})
-    browser.wait_for_text("the disk is in pool local, which is not shared", DIALOG)
+    browser.wait_for_text("disk root is in pool local, which is not shared", DIALOG)
     browser.wait_for_text("Keep the VM's disks, ISOs and kernel in shared pools", ALERT)
     assert not re.search(r"--\w|vm\.\w", browser.text(DIALOG))
     look(browser, "create-refused-fail-over")
     browser.click("Use pool team")
-    browser.wait_for_text("Fail-over is not possible yet: it needs 3 nodes", DIALOG)
+    browser.wait_for_text("asks for fail-over (on shared storage), which does not hold", DIALOG)
     choose(browser, {"ISO": "tools"})
-    browser.wait_for_text("the ISO tools is in pool local, which is not shared", DIALOG)
+    browser.wait_for_text("disk cdrom is in pool local, which is not shared", DIALOG)
     choose(browser, {"ISO": "setup", "Replication": "5m"})
-    browser.wait_for_text("Replication is not possible", DIALOG)
+    browser.wait_for_text("cannot have both a replica and files in pool team", DIALOG)
     choose(browser, {"Replication": "off", "On node": "Wait"})
     browser.click("Create")
     done(browser, "Create VM")
@@ -328,22 +328,21 @@ def change_policies_and_clone(browser: Browser, node: LocalNode) -> None:
     assert node.ask("trash")["entries"] == []
 
 
-def turn_fail_over_on(browser: Browser, node: LocalNode) -> None:
-    browser.mock_response("/api/v1/nodes", {"nodes": node.ask("nodes")["nodes"] * 3})
+def turn_fail_over_on(browser: Browser) -> None:
     open_vm(browser, "web")
     browser.click("Fail-over")
-    browser.wait_for_text("not possible: disk root is in pool local", DIALOG)
+    browser.wait_for_text("Fail-over is off", DIALOG)
+    choose(browser, {"On node loss": "Restart"})
+    browser.wait_for_text("cannot restart on another node: disk root is in pool local", DIALOG)
     browser.wait_for_text("you can move it to the shared pool team", DIALOG)
     look(browser, "dialog-fail-over")
     browser.click("Replicate every 5 minutes")
-    browser.wait_for_text("The storage allows fail-over, but it is off", DIALOG)
-    choose(browser, {"On node loss": "Restart"})
-    browser.wait_for_text("the VM restarts from its replica", DIALOG)
+    browser.wait_for_text("The VM asks for fail-over (from its replica)", DIALOG)
     browser.click("Cancel")
     open_vm(browser, "box")
     browser.click("Fail-over")
     choose(browser, {"On node loss": "Restart"})
-    browser.wait_for_text("the VM restarts from the shared pool", DIALOG)
+    browser.wait_for_text("The VM asks for fail-over (on shared storage)", DIALOG)
 
 
 def test_dialogs_do_no_more_than_they_say(hosts: Pair, browser: Browser, tmp_path: Path) -> None:

@@ -4,15 +4,15 @@ import { call, get, nodePrefix, path, prepare } from "./api.js";
 import { nodeChoices } from "./cluster.js";
 import { h, update } from "./dom.js";
 import { dateTime, duration, exactInterval, parseInterval } from "./format.js";
-import { checkbox, confirmChange, field, openForm, openOnce, pair, select } from "./forms.js";
+import { checkbox, confirmChange, field, openForm, openOnce, pair, readFormValues, select } from "./forms.js";
 import { clusterButton } from "./network-forms.js";
 import { openNotification } from "./notices.js";
-import { pageRemedy } from "./plans.js";
+import { pageRemedy, planOf } from "./plans.js";
 import { bestSharedPool } from "./pool-choices.js";
 import { qualifiedName } from "./projects.js";
 import { badge, button, facts, note, row } from "./widgets.js";
 
-const MIN_NODES = 3;
+const TYPING_PAUSE_MS = 300;
 const USUAL_INTERVAL = "5m";
 
 export const nodeLossField = (vm) =>
@@ -26,66 +26,87 @@ export const replicationField = (vm) =>
     hint: vm.replicate_seconds ? "For example 30s, 5m or 1h. Off deletes the replica" : "For example 30s, 5m or 1h",
   });
 
-/**
- * Judge fail-over by the rules of the node's failover_checks.py. `disks` and `media` are `{what, pool, shared}`: the
- * VM's disks, and its ISOs, kernel and initrd. `refused` says that the node would refuse these settings.
- */
-function judge({ restarts, replicates, disks, media, nodeCount, pools }) {
-  const place = ({ what, pool }) => `${what} is in pool ${pool}`;
-  const [shared, own] = [true, false].map((wanted) => disks.find((one) => one.shared === wanted));
-  const medium = media.find((one) => one.shared === false);
-  if (replicates && shared) return { text: `Replication is not possible: ${place(shared)}, which is shared and needs none.`, refused: true };
-  const tooFew = nodeCount < MIN_NODES && `it needs ${MIN_NODES} nodes, and this cluster has ${nodeCount}`;
-  const unshared = !replicates && (own ?? medium);
-  if (unshared) {
-    const why = [tooFew, `${place(unshared)}, which is not shared${own ? ", and is not replicated" : ""}`].filter(Boolean).join(". Also, ");
-    const remedy = own ? "" : " Use one that was uploaded to a shared pool, or none.";
-    return { text: `Fail-over is not possible: ${why}.${remedy}`, refused: restarts, needsStorage: Boolean(own) && (restarts || !tooFew), mayReplicate: !shared };
-  }
-  const unsafe = [...disks, ...media].map((one) => pools.find(({ name }) => name === one.pool)).find((pool) => pool?.no_failover);
-  if (unsafe) return { text: `Fail-over is not possible from pool ${unsafe.name}: ${unsafe.no_failover}.`, refused: restarts };
-  if (tooFew) return { text: `Fail-over is not possible yet: ${tooFew}.` };
-  const source = replicates ? "from its replica, without the writes since the last replication" : "from the shared pool";
-  return { text: restarts ? `If its node is lost, the VM restarts ${source}.` : "The storage allows fail-over, but it is off: if its node is lost, the VM stays down.", isPossible: true };
+const isAboutFailover = ({ kind }) => kind === "failover" || kind === "replica";
+
+/** Return the `lines` that a `plan` has for the fail-over of its own VM, and its `refusal`. */
+function verdictOf({ effects, refusals: [refusal], unknown }, isOwn) {
+  if (refusal) return { lines: [[refusal.what, refusal.why].filter(Boolean).join(": ")], refusal };
+  const lines = effects.filter((one) => isAboutFailover(one) && isOwn(one)).map(({ vm, text }) => `The VM${text.slice(vm.length)}`);
+  return { lines: [...lines, ...unknown.map((why) => `Could not be checked: ${why}`)] };
 }
 
 /**
- * Build the sentence below a form's fail-over fields. `describe(form)` returns the `project`, and the `disks` and `media` of `judge`.
- * `watch(form)` keeps it current. It refuses nothing: the node also knows the pools of snapshots.
+ * Build the box below a form's fail-over fields, which shows the node's plan. `describe(form)` returns the `project`, and
+ * the prepared `change`: null if it would change nothing. `vm` is the one that is edited, if any. `watch(form)` keeps the box current.
  */
-export function failoverVerdict({ pools, nodes }, describe) {
+export function failoverVerdict(pools, describe, vm) {
   const element = h("div", { role: "status", class: "verdict" });
   let form;
+  let asked;
+  let timer;
 
   function fix(label, name, value) {
     const apply = () => {
       form.elements[name].value = value;
       form.elements[name].focus();
-      show();
+      form.elements[name].dispatchEvent(new Event("input", { bubbles: true }));
     };
     return button(label, apply);
   }
 
-  function show() {
-    const { on_node_loss, replicate_seconds, pool } = form.elements;
-    const { project, ...files } = describe(form);
-    const restarts = on_node_loss.value === "restart";
-    const replicates = !/^(off|0|)$/i.test(replicate_seconds.value.trim());
-    const verdict = judge({ restarts, replicates, nodeCount: nodes.length, pools, ...files });
+  const render = (tone, lines, fixes) =>
+    update(element, h("div", { class: `banner ${tone}` }, h("div", {}, lines.map((line) => h("div", {}, line))), fixes && row(fixes)));
+
+  function fixesFor(project, replicates) {
+    const { pool } = form.elements;
     const shared = bestSharedPool(pools, project);
-    const fixes = verdict.needsStorage && [
+    const isInShared = pools.some((one) => one.shared && one.name === (pool?.value ?? vm.pool));
+    if (replicates || isInShared) return null;
+    return [
       shared && (pool ? fix(`Use pool ${shared}`, "pool", shared) : note(`Under Disks, you can move it to the shared pool ${shared}.`)),
-      verdict.mayReplicate && fix("Replicate every 5 minutes", "replicate_seconds", USUAL_INTERVAL),
+      fix("Replicate every 5 minutes", "replicate_seconds", USUAL_INTERVAL),
     ];
-    const isAlarming = verdict.refused || (restarts && !verdict.isPossible);
-    update(element, h("div", { class: `banner ${isAlarming ? "warn" : "idle"}` }, verdict.text, fixes && row(fixes)));
+  }
+
+  async function show() {
+    const restarts = form.elements.on_node_loss.value === "restart";
+    const replicates = !/^(off|0|)$/i.test(form.elements.replicate_seconds.value.trim());
+    const off = restarts ? [] : ["Fail-over is off: if its node is lost, the VM stays down."];
+    let project;
+    let change = null;
+    try {
+      if (restarts || replicates) ({ project, change } = describe(form));
+    } catch {
+      // Submitting reports the invalid field.
+      asked = null;
+      return render("idle", ["Fail-over is checked once the form is complete."]);
+    }
+    const question = JSON.stringify([restarts, replicates, change]);
+    if (question === asked) return;
+    asked = question;
+    if (!change) {
+      const promises = restarts || replicates ? (vm.promises ?? []).filter(isAboutFailover) : [];
+      const lines = promises.map(({ holds, text, why }) => (holds ? `Holds: ${text}` : `Does not hold: ${text}. Why: ${why}`));
+      return render(promises.every((one) => one.holds) ? "idle" : "warn", [...lines, ...off]);
+    }
+    const plan = await planOf([change]);
+    if (question !== asked) return;
+    const { lines, refusal } = verdictOf(plan, (effect) => (vm ? effect.vm_id === vm.id : effect.outcome === "begins"));
+    const needsStorage = refusal && pageRemedy(refusal.remedy) !== refusal.remedy;
+    const all = [...lines, ...off];
+    render(refusal ? "warn" : "idle", all.length ? all : ["Fail-over stays as it is."], needsStorage && fixesFor(project, replicates));
+  }
+
+  function showSoon() {
+    clearTimeout(timer);
+    timer = setTimeout(() => form.isConnected && show(), TYPING_PAUSE_MS);
   }
 
   return {
     element,
     watch(opened) {
       form = opened;
-      for (const kind of ["input", "change"]) form.addEventListener(kind, show);
+      for (const kind of ["input", "change"]) form.addEventListener(kind, showSoon);
       show();
     },
   };
@@ -98,18 +119,17 @@ export function withPageRemedy(error) {
 }
 
 export async function editFailover(vm) {
-  const [{ pools }, { nodes }, { images = [] }] = await Promise.all([get("/pools"), get("/nodes"), vm.kernel ? get("/cluster/images") : {}]);
-  const stored = (what, { pool }) => ({ what, pool, shared: pools.find((one) => one.name === pool)?.shared });
-  const copies = images.flatMap((image) => image.copies);
-  const bootFiles = ["kernel", "initrd"].flatMap((part) => copies.filter((copy) => copy.id === vm[part]).map((copy) => stored(`the ${part}`, copy)));
-  const disks = vm.disks.filter((disk) => disk.kind === "disk").map((disk) => stored(`disk ${disk.name}`, disk));
-  const media = vm.disks.filter((disk) => disk.kind === "cdrom" && disk.image).map((drive) => stored(`the ISO in ${drive.name}`, drive));
-  const verdict = failoverVerdict({ pools, nodes }, () => ({ project: vm.project, disks, media: [...media, ...bootFiles] }));
-  const shutdown = [["stay", "Stay on the host"], ["migrate", "Migrate to another node"]];
-  const fields = [pair(nodeLossField(vm), replicationField(vm)), verdict.element, select("On host shutdown", "on_host_shutdown", shutdown, vm.on_host_shutdown)];
+  const { pools } = await get("/pools");
   // Send only changes: a node of an older release rejects unknown settings.
   const before = { on_node_loss: "wait", on_host_shutdown: "stay", ...vm, replicate_seconds: vm.replicate_seconds ?? 0 };
   const changes = (request) => Object.entries({ replicate_seconds: 0, ...request }).filter(([name, value]) => value !== before[name]);
+  function describe(form) {
+    const changed = changes(readFormValues(form)).filter(([name]) => name !== "on_host_shutdown");
+    return { project: vm.project, change: changed.length ? prepare("PATCH", path`/vms/${vm.id}`, Object.fromEntries(changed)) : null };
+  }
+  const verdict = failoverVerdict(pools, describe, vm);
+  const shutdown = [["stay", "Stay on the host"], ["migrate", "Migrate to another node"]];
+  const fields = [pair(nodeLossField(vm), replicationField(vm)), verdict.element, select("On host shutdown", "on_host_shutdown", shutdown, vm.on_host_shutdown)];
   const { form } = openForm(`Fail-over settings of ${vm.name}`, "Save", fields, (request) =>
     call("PATCH", path`/vms/${vm.id}`, Object.fromEntries(changes(request))).catch(withPageRemedy),
   );

@@ -105,16 +105,8 @@ function withOwners(entered, images) {
   return Object.fromEntries(Object.entries(entered).map(([key, value]) => [key, value && rules[key] ? rules[key](value) : value]));
 }
 
-/** Return the disks and media that the form for a new VM describes, for its verdict on fail-over. */
-function filesOfNewVm({ elements }, pools, images) {
-  const pool = elements.pool.value;
-  const disks = [{ what: "the disk", pool, shared: pools.some((one) => one.name === pool && one.shared) }];
-  const media = Object.entries({ iso: "ISO", extra_isos: "ISO", kernel: "kernel", initrd: "initrd" }).flatMap(([name, kind]) => {
-    const image = images.find((one) => imageChoice(one)[0] === elements[name].value);
-    return image ? [{ what: `the ${kind} ${shortName(image.name)}`, pool: image.pool, shared: image.copies.some((copy) => copy.shared) }] : [];
-  });
-  return { disks, media };
-}
+/** The fields of a new VM that decide on its fail-over. The others, such as its password, stay in the browser until it is created. */
+const FAILOVER_FIELDS = ["name", "image", "iso", "extra_isos", "kernel", "initrd", "disk_bytes", "pool", "cpus", "memory_bytes", "on_node_loss", "replicate_seconds", "start"];
 
 /** Warn that the network chosen in `form` hides the VM behind NAT, although `choices` has a lan. */
 function natWarning(form, networks, choices) {
@@ -188,7 +180,15 @@ export async function createVm(chosen) {
   const lines = (text) => text.split(/\s*\n\s*/);
   const usualNetwork = () => defaultNetwork(networks, choices(), owner);
   const natBox = h("div", { role: "status", class: "verdict" });
-  const verdict = failoverVerdict({ pools, nodes }, (form) => ({ project: owner, ...filesOfNewVm(form, pools, images) }));
+  const withNamedOwners = (entered) => (!user.project && projectOf(entered.name).toLowerCase() !== project ? withOwners(entered, images) : entered);
+  const verdict = failoverVerdict(pools, (form) => {
+    const entered = readFormValues(form);
+    if (!entered.name) throw new Error("The VM has no name yet.");
+    const given = withNamedOwners(entered);
+    const fields = Object.entries(given).filter(([name]) => FAILOVER_FIELDS.includes(name));
+    const wanted = { disk_bytes: installerDiskBytes(given), ...Object.fromEntries(fields) };
+    return { project: owner, change: prepare("POST", `${nodePrefix(given.node)}/vms`, wanted) };
+  });
   const fields = [
     ofOwner(() => projectNote(owner)),
     !images.length && warning(`No images are stored yet. ${downloads.length ? "Choose a download, or add" : "Add"} one under `, h("a", { href: "#/images", onclick: () => form.parentElement.close() }, "Images"), "."),
@@ -223,8 +223,7 @@ export async function createVm(chosen) {
     checkbox("Start after creation", "start", true),
   ];
   const { form } = openForm("Create VM", "Create", fields, async (entered) => {
-    const isElsewhere = !user.project && projectOf(entered.name).toLowerCase() !== project;
-    const { node, network, ips, network2, ips2, ...given } = isElsewhere ? withOwners(entered, images) : entered;
+    const { node, network, ips, network2, ips2, ...given } = withNamedOwners(entered);
     if (!(given.image || given.iso || given.extra_isos || given.kernel || given.disk_bytes)) throw new Error("Choose an image or an ISO to boot from.");
     const wanted = { disk_bytes: installerDiskBytes(given), ...withoutUnchanged(await withPasswordInUserData(given)) };
     // Without `nics` the node takes the bridge, or else the user network if that is the usual one, as older releases do.
