@@ -66,14 +66,13 @@ class TargetChecks:
         if not (targets := self._library.targets):
             return []
         vms, records = self._library.census().vms, self._cluster.view(LAST_BACKUPS)
-        ids = {*vm_ids, *(VmId(one) for id in vm_ids if id in vms for one in vms[id].ancestors)}
+        ids = {*vm_ids, *(one for id in vm_ids if id in vms for one in vms[id].ancestors)}
+        # Release 290191266 writes only the status.
+        named = {name for id in vm_ids for name in self._library.status(id).latest}
         return [
             target
             for name, target in targets.items()
-            if any(
-                last_backups.key_of(name, id) in records or name in self._library.status(id).latest
-                for id in ids
-            )
+            if name in named or any(last_backups.key_of(name, id) in records for id in ids)
         ]
 
     async def _list(self, target: Target) -> None:
