@@ -222,7 +222,7 @@ class LastBackup(SharedRecord):
     created_at: float = 0.0
     """0 if none is left."""
     none_before: float = 0.0
-    """All backups from before this time have been deleted."""
+    """The target has no backup of the VM from before this time."""
     vm_name: str = ""
     """The VM's name at that time; empty if that is unknown."""
     project_id: str = ""

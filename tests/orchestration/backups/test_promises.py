@@ -202,7 +202,10 @@ async def test_an_heir_has_none_of_the_backups_that_its_original_made_after_they
     deletion = await a.backups.targets.plan_delete(request, None)
     assert ("ends", "backup", "vault") in await effects(a, deletion)
     await do(a, a.backups.targets.delete_backup, request)
-    await until(lambda: view(LAST_BACKUPS)[f"vault/{db.id}"].none_before, "the deletion's record")
+    await until(
+        lambda: view(LAST_BACKUPS)[f"vault/{db.id}"].none_before > first["created_at"] + 0.001,
+        "the deletion's record",
+    )
     assert await faults(a, heir) == {}
 
 
