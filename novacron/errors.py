@@ -81,6 +81,8 @@ class NovaCronError(Exception):
 
     missing: Missing = "unknown"  # read it with missing_of
 
+    elsewhere: dict[str, str] | None = None  # where a missing VM is, unless it was deleted
+
     def __init__(
         self, what: str, *, why: str = "", remedy: str = "", key: str = "", missing: object = None
     ) -> None:

@@ -87,7 +87,7 @@ EXCEPTIONS = (
     LeftOut(
         "Check all VMs at once, ask where a VM would go, or try a new VM or network",
         "`novacron vm check`, `vm place`, or `--dry-run`",
-        "cluster.vm.check vm.place vm.create.plan plan.vm.replace network.create.plan",
+        "cluster.vm.check vm.place vm.create.plan plan.vm.replace plan.sequence network.create.plan",
     ),
     LeftOut(
         "Act on one node's part, or read one item, of a list",

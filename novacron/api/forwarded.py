@@ -14,6 +14,7 @@ from pydantic import ValidationError
 from novacron.api.errors import ForbiddenError, StreamInvalidError
 from novacron.api.operations.caller import Caller, refusal_error
 from novacron.api.operations.operation import audit_action
+from novacron.api.operations.plans import run_assuming
 from novacron.api.rest.call import PREFIX
 from novacron.api.rest.problems import http_status_of
 from novacron.api.websocket.remote import ForwardedClientStream, error_to_json
@@ -93,6 +94,8 @@ class ForwardedCalls:
     async def _run_forwarded_operation(
         self, node: str, body: ForwardedRequest
     ) -> ForwardedResponse:
+        outcome: JsonObject = {}
+
         async def authorize_and_run_operation(facts: JsonObject) -> JsonObject:
             operation, caller, request = _parse_request(self._operations, node, body)
             caller.if_match = body.if_match or ()
@@ -101,6 +104,8 @@ class ForwardedCalls:
             work = partial(self._run_in_callers_projects, operation, caller, request)
             if isinstance(body, KeyedRequest):
                 work = partial(self._repeats().perform_forwarded, body.key, operation, caller, work)
+            if body.assumed is not None and operation.answer == "Plan":
+                work = partial(run_assuming, body.assumed, self._streams.node_id, work, outcome)
             target = _audit_target(operation, request)
             dry_run = operation.is_dry_run(body.request)
             result: JsonObject = await self._run_audited(
@@ -110,7 +115,10 @@ class ForwardedCalls:
                 facts["etag"] = caller.etag
             return result
 
-        return await _respond(authorize_and_run_operation)
+        response = await _respond(authorize_and_run_operation)
+        # Not among the facts until now: the audit log must not get the specs of VMs.
+        facts = {**(response.facts or {}), **outcome}
+        return response.model_copy(update={"facts": facts}) if outcome else response
 
     async def _run_in_callers_projects(
         self,

@@ -1,13 +1,18 @@
-"""Says that a VM which a call did not find is in another of the caller's projects."""
+"""Says that a VM which a call did not find is in another project, or at another site."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from novacron.errors import missing_of
+from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.nodes.vm_catalog.records import VMS
-from novacron.parsing.project_names import SEPARATOR, in_project, project_of, short_name
+from novacron.orchestration.sites.copies.records import COPIES
+from novacron.parsing.project_names import SEPARATOR, full_name, in_project, project_of, short_name
 from novacron.security.access.scope import ProjectScope
+from novacron.tasks.references import ID_LENGTH
+from novacron.units import VmId
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
@@ -49,6 +54,43 @@ def point_to_project(
         # The full name of a VM in default would be looked up in the chosen project again.
         alternative = f", or write {full}" if SEPARATOR in full else ""
         error.remedy = f"{where} a VM {typed}: add --project {others[0]}{alternative}"
+
+
+def point_elsewhere(
+    error: NovaCronError, services: Services, caller: Caller, request: object
+) -> None:
+    """Note in *error* where the VM is that *request* names, so that no client takes it as deleted."""
+    typed, orchestration = getattr(request, "vm", None), services.orchestration
+    if not isinstance(typed, str) or missing_of(error).get("missing") != "vm":
+        return
+    if caller.via or orchestration is None or not orchestration.available:
+        return
+    cluster, may_see = orchestration.context.cluster, _may_see(caller)
+    id = VmId(short_name(typed).lower())
+    if vm := orchestration.host.inventory.vms.get(id) or cluster.view(VMS).get(id):
+        scope = ProjectScope.of(caller.principal)
+        project = project_of(vm.name)
+        # Else the record has only outlasted its VM, or the call has named another node.
+        if not scope.may_use(project) or (SEPARATOR in typed and project_of(typed) != project):
+            error.elsewhere = {"kind": "project"} | (
+                {"project": project} if may_see(project) else {}
+            )
+            return
+    names = [full_name(ProjectScope.of(caller.principal).current, typed)]
+    primary = cluster.view(PRIMARIES).get(id)
+    if primary is not None:
+        names = [(primary.former or {}).get("name", primary.name)]
+    elif len(id) == ID_LENGTH:
+        names += [copy.name for copy in cluster.view(COPIES).values() if copy.vm_id == id]
+    for other in (one for name in names for one in orchestration.hooks.site_vms_named(name)):
+        if other.id != id and other.name.lower() != full_name(project_of(names[0]), typed).lower():
+            continue
+        if may_see(project_of(other.name)):
+            was_here = (record := cluster.view(PRIMARIES).get(other.id)) and record.former
+            error.elsewhere = {"kind": "site" if was_here else "copy", "site": other.site}
+            error.why = error.why or f"site {other.site} runs it"
+        elif other.id == id:
+            error.elsewhere = {"kind": "project"}
 
 
 def _may_see(caller: Caller) -> Callable[[str], bool]:

@@ -188,8 +188,18 @@ class NodeClient(ApiEndpoint):
 
     def _request_plan(self, method: str, path: str, body: bytes) -> responses.Plan:
         target = re.sub(r"^(nodes/[^/]+/)?", r"\1plans/", path)
+        plan: responses.Plan = self._request_dry_run(method, target, body)
+        return plan
+
+    def plan_steps(self, steps: Iterable[Any], sequence: str | None) -> responses.SequencePlans:
+        """Return the plans of *steps*, after those of the *sequence*. Raises like :meth:`plan`."""
+        body = json.dumps({"steps": [*steps], "sequence": sequence}).encode()
+        found: responses.SequencePlans = self._request_dry_run("POST", "plans", body)
+        return found
+
+    def _request_dry_run(self, method: str, target: str, body: bytes) -> Any:
         try:
-            plan: responses.Plan = self._request(
+            return self._request(
                 method, target, body, "", WRITE_TIMEOUT_SECONDS, None, changes=False
             )
         except ResourceMissingError as error:
@@ -200,7 +210,6 @@ class NodeClient(ApiEndpoint):
                 why="its release has no dry run for it",
                 remedy="nothing was changed; upgrade the node, or run the command without --dry-run",
             ) from error
-        return plan
 
     def target(self, path: str) -> str:
         """Return the HTTP request target for the API path *path*."""

@@ -91,3 +91,12 @@ class Planned(TypedDict):
     plan: NotRequired[Plan | None]
     """What the change does, as the node planned it just before. Only in the response to a change
     that has an effect, or whose plan is incomplete."""
+
+
+class SequencePlans(TypedDict):
+    """The plans of steps that follow each other."""
+
+    sequence: Annotated[str, "Send it with further steps, to have them judged after these."]
+    plans: list[Plan]
+    """One for each step, in order. If the steps took long, only for the first ones, but at least
+    one: send the others again."""

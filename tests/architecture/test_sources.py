@@ -88,7 +88,6 @@ ALLOWED_BLOCKING = {
     ("novacron/cli/people/device_flow.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/task_progress.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/follower.py", "time.sleep"): "a command has no event loop",
-    ("novacron/cli/declarative/node_plans.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/declarative/cluster.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/vm/access.py", "time.sleep"): "a command has no event loop",
     (

@@ -44,6 +44,7 @@ CASTS = {
     "live_restores": {"restored.holds[0]"},
     "own": {"held"},
     "promises": {"ancestor"},
+    "name_hints": {"short_name(typed).lower()"},
     "reception": {"data.decode('ascii', 'replace')"},
     "restore_plan": {"id"},
     "shared_volumes": {"task.task.holds[0]"},
@@ -53,6 +54,7 @@ CASTS = {
 """What each module may turn into a ``VmId``. Prefer to declare the type where the text comes from."""
 MATCHING = {
     "api/names",
+    "api/sequences",  # Its VMs may not exist yet.
     "tasks/references",
     "host/vm_references",
     "images/locator",  # It matches the names of nodes.

@@ -3,7 +3,7 @@
 Path parameters are named like their fields. Annotations are objects: Pydantic must compile strings.
 """
 
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from pydantic import ConfigDict, Field
 
@@ -348,4 +348,31 @@ class TrainModel(OfModel):
     seed: int = Field(0, ge=0, lt=2**32, description="The random seed for training.")
     promote: bool = Field(
         False, description="Activate the new version if it beats the active one and the heuristics."
+    )
+
+
+class Step(Request):
+    """A request that is planned, but not made."""
+
+    method: Literal["POST", "PUT", "PATCH", "DELETE"] = Field(description="Its HTTP method.")
+    path: str = Field(
+        max_length=2000,
+        description="Its path after /api/v1, with its query, as in /vms/db?trash=true.",
+    )
+    body: dict[str, Any] = Field(default_factory=dict, description="Its JSON body.")
+    project: str | None = Field(
+        None,
+        pattern="^[a-z0-9][a-z0-9-]{0,62}$",
+        description="Like the header Novacron-Project, but an earlier step may create the project.",
+    )
+
+
+class PlanSteps(Request):
+    """Changes in the order in which they would be made."""
+
+    steps: tuple[Step, ...] = Field(max_length=100, description="At most 100; may be empty.")
+    sequence: str | None = Field(
+        None,
+        max_length=64,
+        description="From an earlier response of this node, whose steps then precede these.",
     )

@@ -41,6 +41,12 @@ PROBLEM = {
         "instance": {"type": "string", "description": "The request id, as in X-Request-Id."},
         "code": {"type": "string", "description": "Stable error code, for use by programs."},
         "remedy": {"type": "string"},
+        "elsewhere": {
+            "type": "object",
+            "description": "With status 404 for a VM that was not deleted. Its `kind` is site (it "
+            "has left for that `site`), copy (that `site` runs it) or project.",
+            "additionalProperties": {"type": "string"},
+        },
         "missing": {
             "type": "string",
             "enum": list(MISSING_KINDS),

@@ -109,6 +109,8 @@ def problem_of(error: NovaCronError) -> Problem:
     }
     if error.node:
         members["node"] = error.node
+    if error.elsewhere:
+        members["elsewhere"] = error.elsewhere
     if in_doubt:
         members["outcome"] = "unknown"
     if isinstance(error, InvalidRequestError):

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from novacron.api.operations import requests
     from novacron.api.projects.guard import CallGuard
     from novacron.api.repeats.service import Repeats
+    from novacron.api.sequences import Sequences
     from novacron.orchestration.availability.failover.stranded import StrandedVms
 
 REMOTE_READ_TIMEOUT_SECONDS = 4.0  # Then a VM is read from the cluster state instead of its node.
@@ -64,6 +65,16 @@ class Router:
                 answer="Interface",
                 forgiving=True,
             ),
+            Operation(
+                "plan.sequence",
+                "vm.edit",
+                "POST",
+                "/plans",
+                self._plan_sequence,
+                "PlanSteps",
+                answer="SequencePlans",
+                dry_run="always",
+            ),
         )
         check_policy(self.operations)
         self._describing = trio.CapacityLimiter(1)
@@ -77,6 +88,12 @@ class Router:
         from novacron.api.repeats.service import Repeats
 
         return Repeats(self._services)
+
+    @cached_property
+    def _sequences(self) -> Sequences:
+        from novacron.api.sequences import Sequences
+
+        return Sequences(self._services, self.find, self._dispatch_and_recover)
 
     def find(self, method: str, path: str) -> tuple[Operation, dict[str, str]]:
         """Return the operation and its path parameters, or raise MethodError or RouteNotFoundError."""
@@ -154,9 +171,10 @@ class Router:
                 follows_vm = hasattr(request, "vm") and not node
                 return await confirmed(exc, self._services, dispatch, follows_vm=follows_vm)
         except VmNotFoundError as exc:
-            from novacron.api.name_hints import point_to_project
+            from novacron.api.name_hints import point_elsewhere, point_to_project
 
             point_to_project(exc, self._services, caller, request)
+            point_elsewhere(exc, self._services, caller, request)
             raise
         except NovaCronError as exc:
             if operation.answer == "Plan":
@@ -300,6 +318,14 @@ class Router:
             return await forward_to_owner(caller, request)
 
         return forward_or_read_from_catalog if operation.name == "vm.read" else forward_to_owner
+
+    @members("sequence steps.method steps.path steps.body steps.project", shows="all")
+    async def _plan_sequence(
+        self, caller: Caller, request: requests.PlanSteps
+    ) -> responses.SequencePlans:
+        """Plan several changes, each as if the earlier ones were made, and change nothing (dry
+        run). Each step needs the rights of its own operation."""
+        return await self._sequences.plan(caller, request)
 
     @members(shows="all")
     async def _get_openapi(self, caller: Caller, request: requests.Nothing) -> responses.Interface:

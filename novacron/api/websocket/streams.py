@@ -343,6 +343,10 @@ class Streams(Group):
 
         return run_or_relay_stream
 
+    @property
+    def node_id(self) -> str:
+        return self._orchestration.context.own.id
+
     def names(self, row: Operation | StreamOperation, caller: Caller) -> CallNames:
         """Return what resolves the names in a call."""
         return CallNames(self._services, caller, row)

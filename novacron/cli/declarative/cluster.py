@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
@@ -31,8 +32,9 @@ View = Mapping[str, Any]
 
 RETRY_INTERVAL_SECONDS = 0.25
 MAX_RETRIES = 40
-SETTLE_SECONDS = 0.5
-"""What was deleted a moment ago may still count against a quota."""
+MAX_STEPS = 100
+MAX_STEPS_BYTES = 256 * 1024
+"""Of one request for plans; well below the default of ``api.max_request_bytes``."""
 NEW_PROJECT: View = {
     "description": "",
     **dict.fromkeys(("vms", "cpus", "memory_bytes", "disk_bytes"), NO_LIMIT),
@@ -51,7 +53,7 @@ class Cluster:
         self.names = RelativeNames(DEFAULT_PROJECT)
         self._reads_all = False
         self.project_differs = False
-        """Whether the file changes its project, so that the nodes cannot judge a plan yet."""
+        """Whether the file changes its project, so that its record is not yet what counts."""
         self._views: dict[str, responses.Vm] = {}
         self.has_released = False
         """Whether this run has freed ports or addresses, which not every node may know yet."""
@@ -113,6 +115,25 @@ class Cluster:
         )
         return plan
 
+    def plan_steps(
+        self, calls: Sequence[Call], first: int, sequence: str | None
+    ) -> responses.SequencePlans:
+        """Plan some of the *calls* from *first* on. Raises CannotPlanError, ApiError."""
+        steps: list[View] = []
+        size = 0
+        for call in calls[first : first + MAX_STEPS]:
+            in_project = self.project != DEFAULT_PROJECT and not call.path.startswith("projects")
+            step = call._asdict() | {"body": call.body or {}}
+            size += len(json.dumps(step))
+            if steps and size > MAX_STEPS_BYTES:
+                break
+            steps.append(step | {"project": self.project if in_project else None})
+        client = self._client(in_project=False)
+        found: responses.SequencePlans = _retry_if_refused(
+            partial(client.plan_steps, steps, sequence)
+        )
+        return found
+
     @cached_property
     def caller(self) -> View:
         with contextlib.suppress(NodeDeniedError, ResourceMissingError):
@@ -146,10 +167,6 @@ class Cluster:
             with contextlib.suppress(NodeDeniedError, NodeBusyError):
                 return self.find_project(self.project)
             return None
-        return self.find_project(self.project)
-
-    def settled_record(self) -> responses.Project | None:
-        time.sleep(SETTLE_SECONDS)
         return self.find_project(self.project)
 
     @cached_property
@@ -213,12 +230,6 @@ class Cluster:
 
     def view(self, vm_id: str) -> responses.Vm:
         return self.names.vm(self.get(f"vms/{vm_id}"))
-
-    def replaced_disks(self) -> set[tuple[str | None, str]]:
-        """Return the VM's id and the name of each disk that a restore or rollback has trashed."""
-        listing: responses.TrashList = self.get("cluster/trash")
-        entries = [one for one in listing["entries"] if one["reason"] in ("restore", "rollback")]
-        return {(one["vm_id"], name) for one in entries for name in one["disks"]}
 
     @cached_property
     def networks(self) -> dict[str, responses.GuestNetwork]:

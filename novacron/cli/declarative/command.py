@@ -18,12 +18,11 @@ from novacron.cli.declarative.node_plans import NodePlans
 from novacron.cli.declarative.projects import plan_projects
 from novacron.cli.declarative.protections import plan_protections
 from novacron.cli.declarative.pruning import Pruning
-from novacron.cli.declarative.quota import QuotaCheck
 from novacron.cli.declarative.renamed_vms import check_former_names
 from novacron.cli.declarative.rollout import Rollout
 from novacron.cli.declarative.schedules import plan_schedules
 from novacron.cli.declarative.site import Site, read_site
-from novacron.cli.declarative.vm_plan import plan_vms
+from novacron.cli.declarative.vm_plan import plan_vms, shrink_first
 from novacron.cli.dry_runs import show_before_question
 from novacron.cli.losses import losses_of
 from novacron.cli.output.plans import merged
@@ -54,7 +53,7 @@ def apply_file(args: argparse.Namespace) -> int:
         cluster = Cluster(runner)
         # A project's lists may name what it does not see yet.
         cluster.enter(choose_project(args, site, cluster), reads_all=bool(site.projects))
-        plan, quota, nodes = _plan(site, cluster, args.recreate or ())
+        plan, nodes = _plan(site, cluster, args.recreate or ())
         changes = [*plan.changes]
         for change in changes:
             say(change.as_text())
@@ -65,8 +64,7 @@ def apply_file(args: argparse.Namespace) -> int:
             losses_of(args).note_shown(shown)
         due = [one for one in changes if one.action != "none"]
         _check_role(site, cluster, due)
-        quota.check()
-        nodes.confirm_quota()
+        nodes.raise_over_quota()
         if not (args.dry_run or args.yes):
             _confirm(args, site, cluster.project, due)
         rollout = Rollout(site, cluster)
@@ -93,9 +91,7 @@ def apply_file(args: argparse.Namespace) -> int:
     return 0
 
 
-def _plan(
-    site: Site, cluster: Cluster, recreated: Sequence[str]
-) -> tuple[Plan, QuotaCheck, NodePlans]:
+def _plan(site: Site, cluster: Cluster, recreated: Sequence[str]) -> tuple[Plan, NodePlans]:
     """Raises ArgumentError with all that is wrong in the file."""
     shorten_names(site, cluster)
     earlier = check_former_names(site, cluster, recreated)
@@ -118,24 +114,31 @@ def _plan(
         change.notes += earlier.get(change.name.lower(), ())
         change.notes += away.notes.get(change.name.lower(), ())
     nodes = NodePlans(site, cluster)
-    nodes.plan_new_vms(unlisted + changes)
+    if site.problems:
+        nodes.check_additions(changes, first_steps)
     site.raise_problems()
     first_steps += pruning.release_networks(changes)
     plan = Plan(unlisted + changes, first_steps, addresses.ordered_moves())
     site.raise_problems()
     for change in plan.changes:
         change.project = cluster.project
-    quota = QuotaCheck(site, cluster, plan.changes, pruning.vms)
-    quota.shrink_first()
-    nodes.plan_steps(plan)
+    shrink_first(site, cluster, vms)
+    if not _closed(cluster, plan.changes):
+        nodes.plan_steps(plan)
     site.raise_problems()
-    return plan, quota, nodes
+    return plan, nodes
+
+
+def _closed(cluster: Cluster, changes: Sequence[Change]) -> list[Change]:
+    """Return the changes that the caller, as a member of the project, cannot make."""
+    due = (one for one in changes if one.action != "none")
+    closed = [one for one in due if one.kind != "VM" and not one.is_for_members]
+    return closed if closed and cluster.is_member else []
 
 
 def _check_role(site: Site, cluster: Cluster, due: list[Change]) -> None:
     """The file's VMs may need what a member cannot change, so none of it is applied."""
-    closed = [one for one in due if one.kind != "VM" and not one.is_for_members]
-    if closed and cluster.is_member:
+    if closed := _closed(cluster, due):
         raise ArgumentError(
             f"cannot apply {site.name}; nothing was changed",
             why="only an administrator can "

@@ -1,12 +1,10 @@
-"""Plans the guest networks of a file, with the checks that a node makes."""
+"""Plans the guest networks of a file, and what they will be afterwards."""
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from typing import Any
 
-from novacron.cli.client_errors import NodeBusyError, NodeDeniedError, ResourceMissingError
 from novacron.cli.declarative.changes import Call, Change, Comparison, kept_values
 from novacron.cli.declarative.cluster import Cluster
 from novacron.cli.declarative.keys import NETWORK
@@ -15,7 +13,6 @@ from novacron.cli.declarative.site import Entry, Site
 from novacron.orchestration.networks import definition
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
-from novacron.vm.errors import VmConflictError
 
 
 def plan_networks(
@@ -42,7 +39,6 @@ def plan_networks(
             definition.edited(network, _edit_request(name, wanted))  # As the next run will.
             definition.check_new(network, known.values(), f"cannot create network {name}")
             known[name] = network
-            _ask_nodes(cluster, before, network, wanted)
             Comparison(change, NETWORK, wanted, {}).take(*wanted)
             change.calls.append(Call("POST", "networks", {"name": name, **wanted, **site.mark}))
     for name in (one.name for one in changes if one.calls and not one.is_new):
@@ -50,24 +46,6 @@ def plan_networks(
             others = [one for one in known.values() if one.name != name]
             definition.check_outside_addresses(known[name], others, f"cannot change network {name}")
     return changes, known
-
-
-def _ask_nodes(
-    cluster: Cluster, existing: Mapping[str, GuestNetwork], network: GuestNetwork, wanted: Entry
-) -> None:
-    """Raise ValueError if the hosts lack what a new network needs, such as its bridge."""
-    if cluster.record is None and cluster.project_differs:
-        return  # The project is yet to be created.
-    try:
-        definition.check_new(network, existing.values(), "")
-    except VmConflictError:
-        return  # It takes over from another, of which the nodes would complain.
-    # A viewer may still see the difference, and an older node has no such check.
-    with contextlib.suppress(NodeDeniedError, ResourceMissingError):
-        try:
-            cluster.send(Call("POST", f"networks/{network.name}/plan", wanted))
-        except NodeBusyError as error:
-            raise ValueError(f"{error.what}: {error.why}") from error
 
 
 def _edit_request(network: str, wanted: Entry) -> EditNetwork:

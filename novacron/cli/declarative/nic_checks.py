@@ -1,8 +1,11 @@
-"""Checks NICs and firewalls, also on networks that the file has yet to create."""
+"""Works out the NICs that each VM will have, for the order in which addresses and ports move.
+
+The node judges whether a VM may have them.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 from novacron.cli.declarative.addresses import Addresses
@@ -17,16 +20,12 @@ from novacron.cli.declarative.vm_changes import new_addresses, why_addresses_sta
 from novacron.cli.declarative.vm_state import attachment
 from novacron.cli.vm.nic_options import USER_NETWORK
 from novacron.orchestration.networks.addresses import (
-    blocked_vlans,
     parse_mac,
     parse_one_per_version,
     why_unusable,
 )
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.vm.devices.pci import NIC_SLOTS
-from novacron.vm.networks.trunks import format_trunk, parse_trunk
-
-_FILTER_FIELDS = {"ips", "anti_spoofing", "limit_bits_per_second"}
 
 
 class NicChecks:
@@ -70,9 +69,6 @@ class NicChecks:
                 change.notes.append(f"nics: {self._default} is still the default network")
         for nic in vm.get("nics", ()):
             with self._site.checking(nic.line):
-                if nic.get("network", USER_NETWORK) == USER_NETWORK and nic.keys() & _FILTER_FIELDS:
-                    raise ValueError("ips, anti_spoofing and rate_limit need a guest network")
-                self._check_trunk(nic, current)
                 old = next((one for one in unmatched if attachment(one) == attachment(nic)), None)
                 if old is None:
                     self._add_nic(vm, nic, nics, is_new_vm=not current)
@@ -97,8 +93,6 @@ class NicChecks:
         if not any(one["kind"] == "private" or one.get("ips") for one in nics):
             self._unaddressed.add(vm.name.lower())
         self._ports.plan(vm, current, change, nics)
-        with self._site.checking(vm.line_of("firewall"), "firewall: "):
-            self._check_firewall(vm.get("firewall", {}), current, nics)
         return nics
 
     def check_together(self) -> None:
@@ -106,23 +100,6 @@ class NicChecks:
         self._check_peers()
         self._ports.check()
         self._addresses.check()
-
-    def _check_trunk(self, nic: Entry, current: View) -> None:
-        same = (one for one in current.get("nics", ()) if attachment(one) == attachment(nic))
-        wanted = {"anti_spoofing": True, **next(same, {}), **nic}
-        if not wanted.get("trunk") or attachment(nic) in self._withdrawn(current):
-            return
-        if nic.get("network", USER_NETWORK) == USER_NETWORK:
-            raise ValueError("trunk needs a lan")
-        network = self._network(nic["network"])
-        if network.kind != "lan" or network.vlan is not None:
-            raise ValueError("trunk needs a lan without a vlan")
-        if wanted["anti_spoofing"]:
-            raise ValueError("trunk needs anti_spoofing: false")
-        if blocked := blocked_vlans(parse_trunk(nic.get("trunk", "")), network):
-            raise ValueError(
-                f"trunk: network {network.name} does not allow VLAN {format_trunk(blocked)}; an admin can add it to the network's trunk"
-            )
 
     def _add_nic(
         self, vm: Entry, nic: Entry, nics: list[dict[str, Any]], *, is_new_vm: bool
@@ -139,29 +116,23 @@ class NicChecks:
             kind = self._networks[place].kind
         name = min({f"net{n}" for n in range(len(NIC_SLOTS))} - {one["name"] for one in nics})
         nics.append({**nic, "name": name, "kind": kind})
-        if why := self._why_forbidden(nic):
-            raise ValueError(f"project {self._cluster.project} does not allow {why}")
         if "bridge" in nic and (len(nics) > 1 or "mac" in nic):
             raise ValueError("a NIC on a bridge must be the first, and takes no mac; use a lan")
         self._check_addresses(nic)
         self._addresses.add(vm.name, nic)
 
-    def _why_forbidden(self, nic: Entry) -> str:
-        name = nic.get("network", "")
-        if name == USER_NETWORK and not user_network(self._cluster):
-            return "the user network; an administrator can allow user-network"
-        if not is_own(name) and name not in self._cluster.shared("networks"):
-            return f"the network {name}; an administrator can add it to the project's networks"
-        return ""
-
     def _check_addresses(self, nic: Entry) -> None:
+        """Raise unless they can be compared with those of other NICs."""
         if "mac" in nic:
             parse_mac(nic["mac"], "mac")
-        if nic.get("network", USER_NETWORK) == USER_NETWORK:
-            return
-        network = self._network(nic["network"])
-        for address in parse_one_per_version(nic.get("ips", ()), "ips"):
-            if why := why_unusable(address, network):
+        addresses = parse_one_per_version(nic.get("ips", ()), "ips")
+        name = nic.get("network", USER_NETWORK)
+        if name != USER_NETWORK and is_own(name) and name not in self._networks:
+            is_listed = name in self._site.networks
+            cause = "invalid" if is_listed else "neither in the file nor in the cluster"
+            raise ValueError(f"network {name} is {cause}")
+        for address in addresses if name in self._networks else ():
+            if why := why_unusable(address, self._networks[name]):
                 raise ValueError(f"ips: cannot use {address}: {why}")
 
     def _check_peers(self) -> None:
@@ -175,30 +146,3 @@ class NicChecks:
                         vm.line_of("firewall"),
                         f"firewall: {name} has no reserved address in a guest network",
                     )
-
-    def _network(self, name: str) -> GuestNetwork:
-        if name not in self._networks:
-            cause = (
-                "invalid"
-                if name in self._site.networks
-                else "neither in the file nor in the cluster"
-            )
-            raise ValueError(f"network {name} is {cause}")
-        return self._networks[name]
-
-    def _withdrawn(self, current: View) -> set[str]:
-        """Return the networks that a VM keeps, but its project no longer sees. Its node checks them."""
-        rules = current.get("firewall", {}).get("rules", ())
-        named = {nic.get("network") or "" for nic in current.get("nics", ())}
-        named |= {peer_name(rule, "network") for rule in rules}
-        return {name for name in named if not is_own(name) and name not in self._networks}
-
-    def _check_firewall(self, firewall: View, current: View, nics: Sequence[View]) -> None:
-        withdrawn = self._withdrawn(current)
-        joined = {*map(attachment, nics)} & {*self._networks, *withdrawn}
-        if not joined and (firewall.get("rules") or "deny" in firewall.values()):
-            raise ValueError("the VM needs a NIC on a guest network")
-        for rule in firewall.get("rules", ()):
-            name = peer_name(rule, "network")
-            if name and name not in withdrawn and not self._network(name).subnets:
-                raise ValueError(f"network {name} has no subnet; give the LAN's subnet instead")

@@ -1,39 +1,29 @@
-"""Asks the nodes what each step of a file ends or destroys, and whether they would refuse it.
-
-A node plans a step against the cluster as it is. So its refusal stops the file only if no earlier
-step of the file could remove the cause; the other modules check how the steps bear on each other.
-"""
+"""Has the node plan the steps of a file as one sequence, in the order in which they would be made."""
 
 from __future__ import annotations
 
 import re
 import time
-from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from novacron.cli.calls import quote_segment
-from novacron.cli.client_errors import (
-    CannotPlanError,
-    NodeDeniedError,
-    NodeRefusedError,
-    ResourceMissingError,
-)
+from novacron.cli.client_errors import CannotPlanError, NodeDeniedError
 from novacron.cli.declarative import keys
-from novacron.cli.declarative.changes import Call, Change, Plan
-from novacron.cli.declarative.cluster import SETTLE_SECONDS, Cluster, View
-from novacron.cli.declarative.site import Entry, Site
+from novacron.cli.declarative.changes import Call, Change, Plan, Step
+from novacron.cli.declarative.cluster import Cluster, View
+from novacron.cli.declarative.site import MAX_PROBLEMS, Entry, Site
+from novacron.cli.declarative.values import peer_name
 from novacron.cli.declarative.vm_creation import without_vms
+from novacron.cli.declarative.vm_state import ROOT_DISK, attachment
 from novacron.cli.dry_runs import unknown_plan
 from novacron.cli.losses import LOSSES, without_obvious
 from novacron.cli.output.plans import merged
-from novacron.cli.vm.nic_options import USER_NETWORK
 from novacron.errors import ApiError
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import (
     ProjectQuotaError,
-    VmCapacityError,
-    VmInvalidError,
+    VmConflictError,
     VmUnavailableError,
 )
 
@@ -42,14 +32,9 @@ if TYPE_CHECKING:
 
 MAX_WASTED_SECONDS: Final = hang_timeout(30.0)
 """The time for all incomplete plans of a file. Without a quorum, each step's takes seconds."""
-_FREES_NOTHING: Final = re.compile(
-    r"PATCH vms/[^/]+/(disks/.*|firewall)|POST vms/[^/]+/start|POST backup-schedules"
-)
-"""No other step is refused for lack of these."""
-_MAY_FREE_ROOM: Final = re.compile(r"DELETE vms/.*|PATCH vms/[^/]+|POST vms/.*/(stop|move)")
-_REFERRING: Final = {*keys.RELATIONS, "publish", "ready", "pci_devices"}
-_REFERRING_PATHS: Final = re.compile(r"(?!vms/).*|.*/(firewall|nics.*|cdroms/.*|start)")
-"""With these fields and paths, a request may be refused because of other VMs or networks."""
+_PLANNED_WHEN_NEW: Final = ("VM", "network", "project", "protection")
+_SHORTAGES: Final = (ProjectQuotaError.code, VmConflictError.code)
+_FORBIDDEN: Final = "api.forbidden"
 
 
 class NodePlans:
@@ -59,98 +44,85 @@ class NodePlans:
         self._site = site
         self._cluster = cluster
         self._absent = site.vms.keys() - cluster.vms.keys()
-        self._over_quota: list[tuple[Change, Call]] = []
+        self._over_quota: list[tuple[Change, Call, responses.PlanRefusal]] = []
         self._said: set[tuple[str, str]] = set()
-        self._may_free_room = False
-        self._helpful_steps = 0
-        self._no_plan: responses.Plan | None = None
-        """Stands in for every further plan, once the nodes are no longer asked."""
-        self._wasted_seconds = 0.0
+        self._refused: set[int] = set()
+        """The ids of the changes whose further steps would only be refused as a consequence."""
+        self._is_partial = False
         self.unknown: dict[str, None] = {}
         """What the nodes could not check, in order."""
 
-    def plan_new_vms(self, changes: Sequence[Change]) -> None:
-        """Call this first, with all *changes* of the file."""
-        calls = [call for one in changes for call in (*one.releases, *one.calls)]
-        self._may_free_room = any(_MAY_FREE_ROOM.fullmatch(_route(call)) for call in calls)
-        self._helpful_steps = sum(map(_may_help, calls)) + len(self._absent)
-        is_alone = not (any(map(_may_help, calls)) or self._cluster.project_differs)
-        changed = {one.name for one in changes if one.kind == "network" and one.action != "none"}
-        stable = {USER_NETWORK, *self._cluster.networks} - changed
-        for change in changes:
-            if change.creation is None:
-                continue
-            wanted = self._site.vms[change.name.lower()]
-            path = f"nodes/{quote_segment(wanted['node'])}/vms" if "node" in wanted else "vms"
-            request = change.creation if is_alone else _with_plain_nics(change.creation, stable)
-            # These may need a NIC, which the request may lack.
-            body = {k: one for k, one in request.items() if k not in ("ready", "boot_order")}
-            call = Call("POST", path, body | {"start": wanted["state"] == "running"})
-            if (refusal := self._plan(change, call)) is None:
-                continue
-            if refusal["code"] == VmCapacityError.code:
-                self._lack_room(change, refusal, self._cluster.project_differs)
-            elif is_alone or refusal["code"] == VmInvalidError.code:
-                self._refuse(change, call, refusal)
+    def check_additions(self, changes: Sequence[Change], first_steps: Sequence[Step]) -> None:
+        """For a file with other problems: report those of its new VMs and networks too."""
+        self._is_partial = True
+        kinds = ("network", "project")
+        added = [one for one in changes if one.kind in kinds or (one.kind == "VM" and one.is_new)]
+        self.plan_steps(Plan(added, first_steps, []))
 
     def plan_steps(self, plan: Plan) -> None:
-        """Plan the calls for what exists already. The :attr:`Plan.changes` are in their order."""
-        early = [*plan.address_moves]
-        early += [(one, call) for one in plan.changes for call in one.releases]
-        early += [(one, call) for one in plan.changes if one.is_deleted for call in one.calls]
-        earlier = Counter(id(one) for one, call in early if _may_help(call))
-        # These always help: even a firewall's new rules let a network be deleted.
-        earlier.update(id(one) for one, _ in plan.first_steps)
-        for change in plan.changes:
-            for call in _lasting_releases(change):
-                self._plan_step(change, call, earlier, counted=1)
-            for call in change.calls:
-                if not change.is_new or change.kind == "protection":
-                    self._plan_step(change, call, earlier, int(change.is_deleted))
-                earlier[id(change)] += _may_help(call) and not change.is_deleted
-            earlier[id(change)] += change.kind == "VM" and change.is_new
+        steps = [*self._steps_of(plan)]
+        for index, found in enumerate(self._plans_of([call for _, call in steps])):
+            self._note(*steps[index], found, is_interim=index < len(plan.first_steps))
 
-    def confirm_quota(self) -> None:
-        """Ask again about what a node found too much, although the file as a whole fits."""
+    def raise_over_quota(self) -> None:
         if self._over_quota:
-            time.sleep(SETTLE_SECONDS)
-        for change, call in self._over_quota:
-            if refusal := self._ask(call)["refusal"]:
-                self._report(change, refusal)
-        self._site.raise_problems()
+            raise ProjectQuotaError(
+                f"cannot apply {self._site.name}; nothing was changed",
+                why="\n".join(
+                    f"{self._site.name}:{self._line_of(change, call, refusal)}: {change.name}: {refusal['why']}"
+                    for change, call, refusal in self._over_quota[:MAX_PROBLEMS]
+                ),
+                remedy=self._over_quota[0][2]["remedy"],
+            )
 
-    def _plan_step(self, change: Change, call: Call, earlier: Counter[int], counted: int) -> None:
-        """*earlier* counts the steps by change; *counted* is 1 if this one is among them."""
-        is_vm_deletion = change.is_deleted and change.kind == "VM"
-        if is_vm_deletion:
-            call = call._replace(path=f"{call.path}&force=true")  # It is stopped first.
-        call = call._replace(body=call.body and self._without_absent(call.body))
-        refusal = self._plan(change, call)
-        # The other site has judged a protection already.
-        if refusal is None or change.kind == "protection":
+    def _steps_of(self, plan: Plan) -> Iterator[Step]:
+        """Yield the calls in the order of :class:`novacron.cli.declarative.rollout.Rollout`."""
+        changes = [one for one in plan.changes if one.action != "none"]
+        deleted = [one for one in changes if one.is_deleted]
+        last = [one for one in deleted if one.kind == "protection"]
+        yield from plan.first_steps
+        yield from ((one, call) for one in changes if one.kind == "VM" for call in one.releases)
+        yield from ((one, call) for one in deleted if one not in last for call in one.calls)
+        yield from ((one, call) for one in changes if one.kind != "VM" for call in one.releases)
+        yield from plan.address_moves
+        for change in changes:
+            if change.kind == "VM" and change.is_new:
+                yield from ((change, call) for call in self._creation_of(change))
+            elif not change.is_deleted and (not change.is_new or change.kind in _PLANNED_WHEN_NEW):
+                yield from ((change, call) for call in self._calls_of(change))
+        yield from ((one, call) for one in last for call in one.calls)
+
+    def _calls_of(self, change: Change) -> Iterator[Call]:
+        for call in change.calls:
+            path, body = call.path, call.body and self._without_absent(call.body)
+            if body and call.body and call.body.get("vms") and not body["vms"]:
+                continue  # It is only about VMs that do not exist yet.
+            if body and call.method == "PATCH" and "/nics/" in path:
+                # Its addresses have been moved before.
+                path = f"{path.rpartition('/')[0]}/{body['mac']}" if "mac" in body else path
+                body = {field: one for field, one in body.items() if field not in ("ips", "mac")}
+                if not body:
+                    continue
+            yield Call(call.method, path, body)
+
+    def _creation_of(self, change: Change) -> Iterator[Call]:
+        if change.creation is None:
             return
-        follows_own, is_first = earlier[id(change)] > counted, earlier.total() <= counted
-        # Also later steps count: a reference is added once its VM has arrived.
-        is_alone = is_first and self._helpful_steps <= _may_help(call)
-        if is_vm_deletion or is_alone:
-            self._refuse(change, call, refusal)
-        elif refusal["code"] == VmCapacityError.code:
-            self._lack_room(change, refusal, follows_own)
-        elif not (follows_own or _REFERRING_PATHS.fullmatch(call.path)):
-            self._refuse_own_fields(change, call, refusal)
-
-    def _refuse_own_fields(
-        self, change: Change, call: Call, refusal: responses.PlanRefusal | None
-    ) -> None:
-        """Report what a node has against those fields of *call* that no other step bears on."""
-        if call.body and _REFERRING & call.body.keys():
-            own = {field: one for field, one in call.body.items() if field not in _REFERRING}
-            call = call._replace(body=own)
-            refusal = self._ask(call)["refusal"] if own else None
-        if refusal and (
-            refusal["code"] == VmInvalidError.code or not self._cluster.project_differs
-        ):
-            self._refuse(change, call, refusal)
+        wanted = self._site.vms[change.name.lower()]
+        path = f"nodes/{quote_segment(wanted['node'])}/vms" if "node" in wanted else "vms"
+        yield Call("POST", path, {**change.creation, "start": wanted["state"] == "running"})
+        pool = {"pool": wanted["pool"]} if "pool" in wanted else {}
+        for name, disk in wanted.get("disks", {}).items():
+            if name != ROOT_DISK:
+                fields = {field: disk[field] for field in ("size_bytes", "pool") if field in disk}
+                yield Call(
+                    "POST", f"vms/{change.name}/disks", {"name": disk.name, **pool, **fields}
+                )
+        if firewall := without_vms(wanted, self._absent).get("firewall"):
+            body = {field: firewall[field] for field in keys.FIREWALL if field in firewall}
+            # A VM that gets its first address from this file is no peer yet.
+            body["rules"] = [one for one in body.get("rules", ()) if not peer_name(one, "vm")]
+            yield Call("PATCH", f"vms/{change.name}/firewall", body)
 
     def _without_absent(self, body: View) -> View:
         """Leave out the VMs that the file has yet to create."""
@@ -161,12 +133,49 @@ class NodePlans:
             found["vms"] = [vm for vm in body["vms"] if vm.lower() not in self._absent]
         return found
 
-    def _plan(self, change: Change, call: Call) -> responses.PlanRefusal | None:
-        plan = self._ask(call)
+    def _plans_of(self, calls: Sequence[Call]) -> Iterator[responses.Plan]:
+        """Yield a plan for each call. Once the nodes are no longer asked, it says why."""
+        sequence, done, wasted_seconds = None, 0, 0.0
+        why = "later steps were not planned: the nodes took too long to answer"
+        try:
+            while done < len(calls) and wasted_seconds <= MAX_WASTED_SECONDS:
+                began = time.monotonic()
+                answer = self._cluster.plan_steps(calls, done, sequence)
+                sequence, plans = answer["sequence"], answer["plans"]
+                incomplete = sum(bool(one["unknown"]) for one in plans) / len(plans)
+                wasted_seconds += (time.monotonic() - began) * incomplete
+                for plan in plans:
+                    if (refusal := plan["refusal"]) and refusal["code"] == _FORBIDDEN:
+                        raise CannotPlanError(refusal["what"], why=refusal["why"])
+                    done += 1
+                    yield plan
+        except (CannotPlanError, NodeDeniedError) as error:
+            # An older node, or a caller who may still see the difference.
+            why = f"the node made no plan of these changes, so it cannot check them: {error.why or error.what}"
+        except ApiError as error:
+            why = unknown_plan(error)["unknown"][0]
+        for _ in calls[done:]:
+            yield {**merged([]), "unknown": [why]}
+
+    def _note(self, change: Change, call: Call, plan: responses.Plan, *, is_interim: bool) -> None:
+        if id(change) in self._refused:
+            return
+        if plan["refusal"]:
+            self._refused.add(id(change))
+        plan = plan if change.kind == "network" else _without_outage(plan)
         self.unknown |= dict.fromkeys(plan["unknown"])
+        # The other site has judged a protection already.
+        if (refusal := plan["refusal"]) and change.kind != "protection":
+            self._refuse(change, call, refusal)
+        if is_interim or (change.is_new and call.path.startswith(f"vms/{change.name}/")):
+            return
         change.plan = merged([change.plan or merged([]), {**plan, "refusal": None}])
-        if change.hardware_edits and re.fullmatch("PATCH vms/[^/]+", _route(call)):
+        is_edit = call not in change.releases
+        if change.hardware_edits and is_edit and re.fullmatch("PATCH vms/[^/]+", _route(call)):
             self._note_restart(change, call, plan)
+        # Such as a port that is withdrawn only to be published on another NIC.
+        back = {_subject(one) for one in plan["effects"] if one["outcome"] == "begins"}
+        change.losses = [one for one in change.losses if _subject(one) not in back]
         effects = [
             one
             for one in without_obvious(call.method, call.path, plan["effects"])
@@ -174,7 +183,6 @@ class NodePlans:
         ]
         self._said |= {(one["vm_id"], one["text"]) for one in effects}
         change.losses += effects
-        return plan["refusal"]
 
     def _note_restart(self, change: Change, call: Call, plan: responses.Plan) -> None:
         """Say when the running guest gets those settings that usually need a restart."""
@@ -195,52 +203,24 @@ class NodePlans:
         ]
 
     def _ask(self, call: Call) -> responses.Plan:
-        if self._no_plan is not None:
-            return self._no_plan
-        began = time.monotonic()
-        plan = self._request(call)
-        self._wasted_seconds += time.monotonic() - began if plan["unknown"] else 0
-        if self._no_plan is None and self._wasted_seconds > MAX_WASTED_SECONDS:
-            self._stop_asking("later steps were not planned: the nodes took too long to answer")
-        return plan
-
-    def _stop_asking(self, why: str) -> responses.Plan:
-        self._no_plan = {**merged([]), "unknown": [why]}
-        return self._no_plan
-
-    def _request(self, call: Call) -> responses.Plan:
         try:
-            return _without_outage(self._cluster.plan(call))
-        except (NodeRefusedError, ResourceMissingError) as error:
-            code = getattr(error, "node_code", error.code)
-            what, why, remedy = error.what, error.why, error.remedy
-            refusal: responses.PlanRefusal = {
-                "code": code,
-                "what": what,
-                "why": why,
-                "remedy": remedy,
-            }
-            return {**merged([]), "refusal": refusal}
-        except (CannotPlanError, NodeDeniedError) as error:
-            # An older node, or a viewer, who may still see the difference.
-            why = error.why or error.what
-            return self._stop_asking(f"the node made no plan of these changes: {why}")
+            return self._cluster.plan(call)
         except ApiError as error:
             return unknown_plan(error)
 
-    def _lack_room(self, change: Change, refusal: responses.PlanRefusal, may_change: bool) -> None:
-        if may_change or self._may_free_room:
-            change.notes.append(f"fits only if earlier steps free enough: {_cause(refusal)}")
-        else:
-            self._report(change, refusal)
-
     def _refuse(self, change: Change, call: Call, refusal: responses.PlanRefusal) -> None:
-        if refusal["code"] != ProjectQuotaError.code:
-            self._report(change, refusal)
-        elif not (self._may_free_room or self._cluster.project_differs):
-            self._over_quota.append((change, call))
+        if self._is_partial and refusal["code"] in _SHORTAGES:
+            return  # A step that was left out may free enough.
+        if refusal["code"] == ProjectQuotaError.code:
+            self._over_quota.append((change, call, refusal))
+            return
+        # Options of other commands are no remedy here.
+        remedy = refusal["remedy"] if "--" not in refusal["remedy"] else ""
+        text = "; ".join(filter(None, (_cause(refusal), remedy)))
+        self._site.report(self._line_of(change, call, refusal), f"{change.name}: {text}")
 
-    def _report(self, change: Change, refusal: responses.PlanRefusal) -> None:
+    def _line_of(self, change: Change, call: Call, refusal: responses.PlanRefusal) -> int:
+        """Return the line of the key that *call* or its *refusal* is about, or else of its entry."""
         site = self._site
         entries: dict[str, Entry] = {
             "VM": site.vms,
@@ -249,37 +229,34 @@ class NodePlans:
             "backup schedule": site.schedules,
             "site": site.partners,
         }.get(change.kind, {})
-        line = entry.line if (entry := entries.get(change.name.lower())) is not None else 1
-        # Options of other commands are no remedy here.
-        remedy = (
-            f"; {refusal['remedy']}" if refusal["remedy"] and "--" not in refusal["remedy"] else ""
-        )
-        site.report(line, f"{change.name}: {_cause(refusal)}{remedy}")
+        if (entry := entries.get(change.name.lower())) is None:
+            return 1
+        body, (*_, part, name) = call.body or {}, ["", *call.path.split("/")]
+        if "disks" in (part, name):
+            disk = entry.get("disks", {}).get(body.get("name", name).lower())
+            return int(entry.line if disk is None else disk.line)
+        if name == "firewall":
+            return entry.line_of("firewall")
+        if len(body) == 1:
+            return entry.line_of(*body)
+        words = {*re.findall(r"[\w.:-]*\w", _cause(refusal).lower())}
+        for field in ("publish", "host_loopback"):
+            if field in body and words & {field.removeprefix("host_"), "port"}:
+                return entry.line_of(field)
+        for nic in entry.get("nics", ()):
+            place = attachment(nic)
+            if words & {place, self._cluster.full_name(place), nic.get("mac"), *nic.get("ips", ())}:
+                return int(nic.line)
+        named = (field for field in body if field != "name" and str(body[field]).lower() in words)
+        return entry.line_of(next(named, ""))
 
 
-def _with_plain_nics(request: View, networks: Collection[str]) -> View:
-    """Keep only the NICs on *networks*, without the addresses and ports that others may still hold."""
-    named = [nic.get("network", USER_NETWORK) for nic in request.get("nics", ())]
-    kept = [name for name in named if name in networks]
-    if named and not kept:
-        kept = [USER_NETWORK]  # Or the node would judge the default network, which may be full.
-    nics = [] if "bridge" in request else [{"network": name} for name in kept]
-    return {**request, "nics": nics, "publish": [], "host_loopback": False}
-
-
-def _lasting_releases(change: Change) -> Iterator[Call]:
-    """The other releases only prepare a later call, whose plan has the result."""
-    for call in () if change.is_deleted else change.releases:
-        if call.method == "DELETE" or call.path.endswith("/stop"):
-            yield call
+def _subject(effect: responses.PlanEffect) -> tuple[str, str, str]:
+    return effect["vm_id"], effect["kind"], effect["subject"]
 
 
 def _route(call: Call) -> str:
     return f"{call.method} {call.path}"
-
-
-def _may_help(call: Call) -> bool:
-    return not _FREES_NOTHING.fullmatch(_route(call))
 
 
 def _needs_restart(plan: responses.Plan) -> bool:

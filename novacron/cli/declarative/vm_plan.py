@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping, Sequence
 from itertools import compress, zip_longest
-from typing import TYPE_CHECKING
+from math import inf
 
 from novacron.cli.calls import quote_segment
 from novacron.cli.client_errors import NodeDeniedError, NodeRefusedError
@@ -18,7 +18,6 @@ from novacron.cli.declarative.nic_checks import NicChecks
 from novacron.cli.declarative.site import Entry, Site
 from novacron.cli.declarative.vm_changes import IMAGE_KINDS, compare_vm
 from novacron.cli.declarative.vm_creation import (
-    check_hardware,
     create_request,
     in_creation_order,
     referenced_vms,
@@ -26,14 +25,11 @@ from novacron.cli.declarative.vm_creation import (
     without_vms,
 )
 from novacron.cli.declarative.vm_state import ROOT_DISK, as_declaration
+from novacron.cli.projects import NO_LIMIT
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.storage.disks import check_disk_name
 from novacron.vm.devices.cdrom import DRIVE_SLOTS
-from novacron.vm.errors import ProjectQuotaError
 from novacron.vm.storage.images.names import is_catalog_name
-
-if TYPE_CHECKING:
-    from novacron import responses
 
 
 def plan_vms(
@@ -54,6 +50,17 @@ def plan_vms(
             changes.append(planner.plan(wanted))
     nic_checks.check_together()
     return changes
+
+
+def shrink_first(site: Site, cluster: Cluster, changes: Sequence[Change]) -> None:
+    """Under a quota, let stopped VMs give up their vCPUs and memory before others ask for them."""
+    sizes = [field for field in ("cpus", "memory_bytes") if cluster.settings[field] != NO_LIMIT]
+    for change in (one for one in changes if sizes and one.action == "update"):
+        wanted = site.vms[change.name.lower()]
+        vm: View = cluster.planned_view(cluster.vms[change.name.lower()][0]["id"])
+        less = {field: wanted[field] for field in sizes if wanted.get(field, inf) < vm[field]}
+        if less and "stopped" in (vm["state"], wanted["state"]):
+            change.releases.append(Call("PATCH", f"vms/{vm['id']}", less))
 
 
 class _Planner:
@@ -84,15 +91,9 @@ class _Planner:
             self._check_image(wanted.line_of(field), wanted[field], IMAGE_KINDS[field])
         if len(self._site.problems) == before:
             absent = self._site.vms.keys() - self._cluster.vms.keys()
-            request = create_request(wanted.name, without_vms(wanted, absent))
-            with contextlib.suppress(NodeDeniedError):  # A viewer may still see the difference.
-                if not self._cluster.project_differs:
-                    self._check_placement(wanted, request)
-            if self._cluster.record is None and self._cluster.project_differs:
-                check_hardware(request)
-                change.notes.append("no node can check it before its project exists")
-            else:
-                change.creation = request
+            change.creation = create_request(wanted.name, without_vms(wanted, absent))
+            if "where" in wanted and not self._cluster.project_differs:
+                self._check_labels(wanted, change.creation)
         hidden = {key.name for key in keys.VM.values() if key.hidden}
         change.differences = [
             f"{name}: {'(not shown)' if name in hidden else inline(value)}"
@@ -165,18 +166,12 @@ class _Planner:
         elif image["kind"] != kind:
             self._site.report(line, f"image {reference} is of kind {image['kind']}, not {kind}")
 
-    def _check_placement(self, wanted: Entry, request: View) -> None:
-        """Ask the scheduler, leaving out what the file has yet to create or change."""
-        cluster = self._cluster
-        # Others may have yet to release its addresses and ports.
-        if self._site.networks or self._site.prunes or self._site.vms.keys() & cluster.vms:
-            request = {**request, "nics": [], "publish": [], "host_loopback": False}
+    def _check_labels(self, wanted: Entry, request: View) -> None:
+        """Ask the scheduler: a creation on a named node, or on the only one, ignores ``where``."""
+        request = {**request, "nics": [], "publish": [], "host_loopback": False}
         node = f"nodes/{quote_segment(wanted['node'])}/" if "node" in wanted else ""
-        try:
-            placement: responses.Placement = cluster.send(Call("POST", f"{node}vms/plan", request))
-        except NodeRefusedError as error:
-            if error.node_code == ProjectQuotaError.code:
-                return  # The file may free enough; the quota is checked for all of it.
-            raise
-        if not placement["candidates"]:
-            raise ValueError(f"no node can host it: {why_unplaced(placement)}")
+        # The plan of the creation has any refusal, and a viewer may still see the difference.
+        with contextlib.suppress(NodeDeniedError, NodeRefusedError):
+            placement = self._cluster.send(Call("POST", f"{node}vms/plan", request))
+            if not placement["candidates"]:
+                raise ValueError(f"no node can host it: {why_unplaced(placement)}")

@@ -5,7 +5,9 @@ A standalone node starts it, and imports its code, only for a write.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+import contextlib
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, overload
 
 import trio
@@ -20,10 +22,58 @@ if TYPE_CHECKING:
     from novacron.cluster.state.component import StateComponent
     from novacron.cluster.state.sealing.service import ClusterSecrets
     from novacron.cluster.state.service import ClusterStateService
+    from novacron.orchestration.frame.assumptions import Assumptions, Trial
     from novacron.orchestration.frame.controller import Controller, Watch
 
 RESTART_POLL_SECONDS: Final = 0.5
 """How often a subscription looks for the successor of a state service that has stopped."""
+
+_TRIAL: Final[ContextVar[Trial | None]] = ContextVar("assumed", default=None)
+
+
+@contextlib.contextmanager
+def judging(trial: Trial) -> Iterator[None]:
+    token = _TRIAL.set(trial)
+    try:
+        yield
+    finally:
+        trial.task = None
+        _TRIAL.reset(token)
+
+
+def current_trial() -> Trial | None:
+    """Return the step of a sequence of dry runs that this very task is judging.
+
+    Other tasks and threads inherit the variable, but may write, and so must see only what is.
+    """
+    if (trial := _TRIAL.get()) is None:
+        return None
+    try:
+        return trial if trial.task is trio.lowlevel.current_task() else None
+    except RuntimeError:
+        return None
+
+
+def assumed() -> Assumptions | None:
+    """Return what the present dry run takes as done."""
+    return None if (trial := current_trial()) is None else trial.assumptions
+
+
+def is_released(id_or_name: str) -> bool:
+    """Return whether the present dry run takes a name, or what a VM has reserved, as free."""
+    return (taken := assumed()) is not None and id_or_name.lower() in taken.released
+
+
+def assumed_networks() -> frozenset[str]:
+    """Return the networks that exist only for the present dry run."""
+    return frozenset(taken.new_networks if (taken := assumed()) else ())
+
+
+def with_assumed(collection: Collection[T], records: Mapping[str, T]) -> Mapping[str, T]:
+    """Return *records* as the present dry run takes them."""
+    if (taken := assumed()) is None or not (changed := taken.records.get(collection.name)):
+        return records
+    return {key: one for key, one in {**records, **changed}.items() if one is not None}
 
 
 class ClusterRecords:
@@ -75,7 +125,8 @@ class ClusterRecords:
     def view(self, collection: Collection[T]) -> Mapping[str, T]: ...
     def view(self, collection: Collection[T]) -> Mapping[Any, T]:
         """Return the records by key. They may be stale; never keep the view across ``await``."""
-        return {} if (collections := self.started) is None else collections.view(collection)
+        collections = self.started
+        return with_assumed(collection, {} if collections is None else collections.view(collection))
 
     async def refresh(self) -> None:
         """Fetch what a large cluster sends in batches: VMs, their names, images and reservations."""

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Literal
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.cluster_records import is_released
 from novacron.orchestration.host.cordon import NodeCordon
 from novacron.orchestration.host.failover_checks import (
     check_can_fail_over,
@@ -166,7 +167,7 @@ class VmAdmission:
         )
         if purpose is Purpose.START:
             await self._hooks.check_primary_site(vm)
-        if purpose in (Purpose.EDIT, Purpose.RESTORE) and (now := self._inventory.vms.get(vm.id)):
+        if purpose in (Purpose.EDIT, Purpose.RESTORE) and (now := self._inventory.find(vm.id)):
             # The inventory would refuse only once the guest has been stopped.
             check_keeps_disks(now, vm, f"{purpose.value} {vm.name}")
         if purpose in _CHARGED and not trial:
@@ -296,7 +297,7 @@ class VmAdmission:
         """Raise unless this node's release supports the VM, and those that protect it a change."""
         check_receiver(request.vm, SPEC_VERSION, request.error_summary, "this node")
         changes_vm = request.purpose in (Purpose.EDIT, Purpose.RESTORE)
-        if changes_vm and (now := self._inventory.vms.get(request.vm.id)) is not None:
+        if changes_vm and (now := self._inventory.find(request.vm.id)) is not None:
             self.releases.check_change(now, request.vm)
 
     async def _check_placement_rules(self, request: _AdmissionRequest) -> None:
@@ -311,7 +312,8 @@ class VmAdmission:
         if request.purpose in _NEW:
             avoided = [other for name in vm.away_from for other in self._inventory.vms_named(name)]
             for other in (*avoided, *self._inventory.related.values()):
-                if other.id != vm.id and (other.name in vm.away_from or vm.name in other.away_from):
+                is_other = other.id != vm.id and not is_released(other.name)
+                if is_other and (other.name in vm.away_from or vm.name in other.away_from):
                     raise VmConflictError(
                         f"cannot place {vm.name} on this node",
                         why=f"an anti-affinity rule separates {vm.name} from {other.name}, which is on this node",
@@ -401,7 +403,7 @@ class VmAdmission:
         what = f"cannot restore the memory of {vm.name}"
         remedy = f"migrate the VM to a node whose QEMU supports it, or boot a clone of the snapshot: novacron vm clone {vm.name} NEW --snapshot SNAPSHOT --start"
         check_machine_type(facts.qemu, vm, what, remedy)
-        current = self._inventory.vms.get(vm.id)
+        current = self._inventory.find(vm.id)
         known_to_work = current in self._hooks.running_vms() and not (
             current and current.restart_needed
         )
@@ -425,7 +427,7 @@ class VmAdmission:
             added = tuple(nic for nic in vm.nics if nic.network not in networks_of(request.before))
             await self.networks.check(vm.model_copy(update={"nics": added}), what, arriving=True)
             return
-        now = self._inventory.vms.get(vm.id)
+        now = self._inventory.find(vm.id)
         if request.purpose is Purpose.RESTORE and not request.runs and now is not None:
             # A network that the VM lacks already must not keep an operator from its data.
             added = tuple(nic for nic in vm.nics if nic.network not in networks_of(now))

@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterable, Iterator
 
 from novacron.config.schema import VmSettings
+from novacron.orchestration.frame.cluster_records import current_trial
 from novacron.parsing.text import format_count, format_size
 from novacron.vm.errors import VmCapacityError
 from novacron.vm.qemu.allowances import guest_capacity_bytes, large_caches_bytes
@@ -67,7 +68,8 @@ class GuestCapacity:
         """Raise VmCapacityError if the *running* VMs leave too little memory or vCPUs for *vm*."""
         self.check_size(vm)
         others = [other for other in running if other.id != vm.id]
-        memory = self.committed_bytes(others, with_caches=with_caches)
+        more_cpus, more_bytes = trial.room if (trial := current_trial()) else (0, 0)
+        memory = self.committed_bytes(others, with_caches=with_caches) + more_bytes
         if memory + needed_bytes(vm, with_caches=with_caches) > self.memory_limit_bytes:
             raise VmCapacityError(
                 f"not enough memory for {vm.name}",
@@ -80,7 +82,7 @@ class GuestCapacity:
                 remedy="stop a VM, reduce --memory, or raise the overcommit ratio",
                 key="vm.memory_overcommit",
             )
-        cpus = sum(other.cpus for other in others)
+        cpus = sum(other.cpus for other in others) + more_cpus
         if cpus + vm.cpus > self.cpu_limit:
             raise VmCapacityError(
                 f"not enough vCPUs for {vm.name}",

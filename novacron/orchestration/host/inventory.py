@@ -12,6 +12,7 @@ import trio
 
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.database.store import DatabaseConflictError
+from novacron.orchestration.frame.cluster_records import assumed, is_released
 from novacron.orchestration.host.device_limits import remembering_removed
 from novacron.orchestration.host.project_index import ProjectIndex
 from novacron.orchestration.host.relations import with_current_names, without_dependency
@@ -130,12 +131,16 @@ class Inventory:
 
     def get(self, id: VmId) -> Vm:
         """Return the VM with this id. Raises VmNotFoundError if it is not on this node."""
-        vm = self._vms.get(id)
+        vm = self.find(id)
         if isinstance(id, IdInProject) and (vm is None or project_of(vm.name) != id.project):
             raise unknown_error("VM", in_project(id.project, id), "novacron vm list")
         if vm is None:
             raise unknown_error("VM", id, "novacron vm list")
         return vm
+
+    def find(self, id: VmId) -> Vm | None:
+        """Unlike :attr:`vms`, this shows a dry run its VM as the earlier steps would leave it."""
+        return ((taken := assumed()) and taken.vm_with(id)) or self._vms.get(id)
 
     def vms_named(self, name: str) -> list[Vm]:
         return self._by_name.get(name.lower(), [])
@@ -149,7 +154,7 @@ class Inventory:
             if record.subject == "VM" and record.name.lower() == name.lower():
                 raise VmConflictError(f"the name {name} is taken", why=record.notice)
         for vm in self.vms_named(name):
-            if vm.id != except_id:
+            if vm.id != except_id and not is_released(name):
                 raise VmConflictError(
                     f"VM {vm.name} already exists",
                     remedy=f"choose another name; `novacron vm show {vm.name}` shows the existing VM",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator
 
+from novacron.orchestration.frame.cluster_records import is_released
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
 from novacron.units import VmId
@@ -26,7 +27,7 @@ class VmNameGuard:
 
     async def check(self, name: str, vm_id: VmId = NO_VM_ID) -> None:
         """Raise VmConflictError if a VM other than *vm_id* has the name on any node."""
-        if self._vm_already_has_name(name, vm_id):
+        if self._vm_already_has_name(name, vm_id) or is_released(name):
             return
         self._check_name_free_locally(name)
         await (await self._cluster.use()).check(name, vm_id)

@@ -10,6 +10,7 @@ import trio
 
 from novacron.environment.host_files import HostFiles as Host
 from novacron.environment.ports import find_port_owners
+from novacron.orchestration.frame.cluster_records import is_released
 from novacron.parsing.address import join_address
 from novacron.parsing.project_names import name_for
 from novacron.vm.errors import VmConflictError, VmInvalidError
@@ -23,6 +24,9 @@ async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) ->
     """
     requested = vm.published_ports()
     held = before.published_ports() if before else []
+    others = [*others]
+    held += [port for one in others if is_released(one.id) for port in one.published_ports()]
+    others = [one for one in others if not is_released(one.id)]
     for index, port in enumerate(requested):
         if any(_ports_conflict(port, other) for other in requested[:index]):
             raise VmInvalidError(

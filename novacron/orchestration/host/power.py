@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.frame.cluster_records import assumed
 from novacron.orchestration.frame.containment import contained
 from novacron.orchestration.host import cold_starts, run_state
 from novacron.orchestration.host.admission import Purpose, VmAdmission
@@ -103,6 +104,8 @@ class VmPower:
 
     def state(self, id: VmId) -> RunState:
         """Return the run state of a VM. One that this node does not know is stopped."""
+        if (taken := assumed()) and taken.is_stopped and taken.vm_with(id):
+            return RunState()
         return self._states.get(id)
 
     def all_guests(self) -> list[Guest]:

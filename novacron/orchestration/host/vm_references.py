@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 def matching_vms(inventory: Inventory, reference: str) -> list[Vm]:
     """Return the VMs that match *reference* by id, else by name, else by id prefix."""
     vms, text = inventory.vms, short_name(reference)
-    if (whole := vms.get(VmId(text))) and is_within(reference, whole.name):
+    if (whole := inventory.find(VmId(text))) and is_within(reference, whole.name):
         return [whole]
     if named := inventory.vms_named(as_name(reference)):
         return named

@@ -6,6 +6,7 @@ from typing import Final
 
 import trio
 
+from novacron.orchestration.frame.cluster_records import assumed_networks, is_released
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.networks.addresses import addresses_of, why_misfit
 from novacron.orchestration.networks.ledger import NicLedger, address_key, port_key
@@ -35,7 +36,7 @@ class NetworkAvailability:
 
     async def check(self, vm: Vm, what: str, *, arriving: bool) -> None:
         """Like :meth:`check_now`, but give this node time to learn of a network and set it up."""
-        if not (names := networks_of(vm)):
+        if not (names := networks_of(vm) - assumed_networks()):
             return
         if arriving and not self._topology.cluster.is_in_cluster:
             # It has no network, and a refusal must not start the cluster state.
@@ -55,7 +56,7 @@ class NetworkAvailability:
 
         A VM that is already here just tries: this node's record may date from its previous boot.
         """
-        for name in sorted(networks_of(vm)):
+        for name in sorted(networks_of(vm) - assumed_networks()):
             if name not in self._topology.networks and not self._topology.cluster.is_complete:
                 raise VmUnavailableError(
                     what,
@@ -102,7 +103,7 @@ class NetworkAvailability:
 
     def _why_unusable(self, vm: Vm, nic: Nic) -> str:
         record = self._topology.nics.get(nic.mac.lower())
-        if record is not None and record.vm_id != vm.id:
+        if record is not None and record.vm_id != vm.id and not is_released(record.vm_id):
             return (
                 f"the MAC address {nic.mac} is in use by {name_for(vm.name, record.vm_name, 'VM')}"
             )

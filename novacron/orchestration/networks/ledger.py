@@ -9,6 +9,7 @@ import trio
 
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import MAX_CHANGES, Delete, Expect, Put, Revision
+from novacron.orchestration.frame.cluster_records import is_released
 from novacron.orchestration.networks.addresses import addresses_of
 from novacron.orchestration.networks.records import (
     CLAIMS,
@@ -118,6 +119,8 @@ class NicLedger:
         claim = self._topology.claims.get(key)
         for theirs, mac in claim.holders.items() if claim else ():
             record = self._topology.nics.get(mac)
+            if record is not None and is_released(record.vm_id):
+                continue
             if listen_addresses_overlap(address, theirs) and _holds(record, key, theirs, except_vm):
                 return record
         return None

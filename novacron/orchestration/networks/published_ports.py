@@ -6,6 +6,7 @@ from collections.abc import Collection
 from ipaddress import ip_address
 from typing import Final
 
+from novacron.orchestration.frame.cluster_records import is_released
 from novacron.orchestration.networks.addresses import parse_address
 from novacron.orchestration.networks.ledger import WILDCARDS, listen_addresses_overlap, port_key
 from novacron.orchestration.networks.listeners import HostPort, Listeners
@@ -106,7 +107,7 @@ def _user_of_port(port: Publish, vm: Vm, topology: NetworkTopology) -> str:
     if (port.protocol, port.host_port) == ("tcp", SSH_PORT):
         return "SSH on the hosts"
     for id, record in topology.vms.items():
-        for nic in record.spec.get("nics", ()) if id != vm.id else ():
+        for nic in record.spec.get("nics", ()) if id != vm.id and not is_released(id) else ():
             for theirs in map(Publish.model_validate, nic["publish"]):
                 forwarded = nic["kind"] == "user" and not theirs.host_address.startswith("127.")
                 if forwarded and _ports_overlap(port, theirs):

@@ -18,6 +18,7 @@ import trio
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Revision
 from novacron.files.stored import new_id
+from novacron.orchestration.frame.cluster_records import assumed, is_released
 from novacron.orchestration.frame.requests import CreateVm, NewNic
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.addresses import (
@@ -125,7 +126,7 @@ class NicReservations:
 
         What its record on this node has already is free. *fixed_macs* is as in :meth:`creating`.
         """
-        had = current.nics if (current := self._inventory.vms.get(vm.id)) else ()
+        had = current.nics if (current := self._inventory.find(vm.id)) else ()
         for nic in vm.nics:
             if nic.kind == "user" or nic in had:
                 continue
@@ -137,12 +138,24 @@ class NicReservations:
             network = await self.find_network(nic.network)
             if all(old.network != nic.network for old in had):
                 self._with_free_addresses(vm, draft, network, set())
+                self._check_subnets_after_earlier_steps(vm, network)
             ports = held = next((old.publish for old in had if old.id == nic.id), ())
             if nic.kind == "private" and nic.publish != held:
                 ports = await checked_ports(vm, nic, network, self._topology, self.listeners, held)
             self.ledger.check_free(
                 self.ledger.record_of(vm, nic.model_copy(update={"publish": ports}))
             )
+
+    def _check_subnets_after_earlier_steps(self, vm: Vm, network: GuestNetwork) -> None:
+        """A dry run assigns no address, so the NICs of its earlier steps are counted."""
+        added = taken.nics.get(network.name, 0) if (taken := assumed()) else 0
+        nics = self._topology.nics
+        for subnet in map(ip_network, network.subnets if network.kind == "private" else ()):
+            left = subnet.num_addresses - 3 - added  # Less its first, its last and the gateway.
+            # A VM that is replaced has the new one's id.
+            others = (one.network == network.name and one.vm_id != vm.id for one in nics.values())
+            if added > 0 and left <= len(nics) and left <= sum(others):
+                raise _subnet_full_error(vm, network, str(subnet))
 
     def has_private_network(self, request: CreateVm) -> bool:
         networks = (self._topology.networks.get(one.network.lower()) for one in request.nics)
@@ -383,7 +396,9 @@ class NicReservations:
             await self.publisher.settle([mac])
             collections = await self._topology.cluster.start()
             holder, _ = await collections.read(NICS, mac, within=QUORUM_SECONDS)
-            if holder is not None and holder.vm_id != vm.id and address in holder.addresses:
+            if holder is None or holder.vm_id == vm.id or is_released(holder.vm_id):
+                continue
+            if address in holder.addresses:
                 raise taken_error(vm.name, address, "address", holder.vm_name)
 
     def _why_unusable(self, vm: Vm, address: str, network: GuestNetwork) -> str:
@@ -503,10 +518,11 @@ class NicReservations:
             own = id == vm.id and (nic.id, mac) in (
                 (one.id, one.mac.lower()) for one in holder.nics
             )
-            if not own:
+            if not (own or is_released(id)):
                 return holder.name
         record = self._topology.nics.get(mac)
-        return record.vm_name if record and record.vm_id != vm.id else ""
+        is_free = record is None or record.vm_id == vm.id or is_released(record.vm_id)
+        return record.vm_name if record and not is_free else ""
 
     def _with_free_addresses(
         self, vm: Vm, draft: _Draft, network: GuestNetwork, lost: set[str]
@@ -535,18 +551,15 @@ class NicReservations:
                 if key in self._in_flight or address in lost or address in network.gateways:
                     return True
                 claim = self._topology.claims.get(key)
-                return claim is not None and claim.holders.get(address) in self._topology.nics
+                holder = self._topology.nics.get(claim.holders.get(address, "")) if claim else None
+                return holder is not None and not is_released(holder.vm_id)
 
             start = self._next_offset.get((network.id, subnet.version), 0)
             # After losing to another node, which searches the same way, get out of its path.
             races = sum("/" not in one for one in lost - {nic.ipv4, nic.ipv6})
             start += secrets.randbelow(4 ** min(races, 8)) if races > 1 else 0
             if (free := first_free(subnet, start, is_taken)) is None:
-                raise VmCapacityError(
-                    f"cannot connect {vm.name} to network {network.name}",
-                    why=f"the subnet {subnet} has no free address left",
-                    remedy=f"delete a VM or remove a NIC; `novacron network show {network.name}` lists them",
-                )
+                raise _subnet_full_error(vm, network, str(subnet))
             addresses[subnet.version] = free
             offset = int(ip_address(free)) - int(subnet.network_address)
             self._next_offset[network.id, subnet.version] = offset - 1
@@ -596,6 +609,14 @@ class NicReservations:
         async with self.publisher.lock(nic.mac):
             await self.ledger.write(nic.mac, with_both, revision)
         return nic.model_copy(update={"publish": ports})
+
+
+def _subnet_full_error(vm: Vm, network: GuestNetwork, subnet: str) -> VmCapacityError:
+    return VmCapacityError(
+        f"cannot connect {vm.name} to network {network.name}",
+        why=f"the subnet {subnet} has no free address left",
+        remedy=f"delete a VM or remove a NIC; `novacron network show {network.name}` lists them",
+    )
 
 
 def _same_listener(one: Publish, other: Publish) -> bool:

@@ -12,6 +12,7 @@ import trio
 
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.errors import StateUnavailableError
+from novacron.orchestration.frame.cluster_records import is_released, with_assumed
 from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import Inventory
@@ -95,6 +96,26 @@ class NetworkAdministration:
     async def plan(self, request: CreateNetwork) -> responses.GuestNetwork:
         return self._describe(await self.check_new(request), 0) | {"nodes": []}
 
+    async def plan_create(self, request: CreateNetwork) -> Change:
+        async def fitted_to_hosts() -> Change:
+            return Change(records=self._records_with(await self.check_new(request)))
+
+        await self._topology.cluster.load()
+        draft = definition.define(request)
+        definition.check_new(
+            draft, self._topology.networks.values(), f"cannot create network {draft.name}"
+        )
+        return Change(records=self._records_with(draft), refine=fitted_to_hosts)
+
+    def _records_with(self, network: GuestNetwork) -> Sequence[RecordChange]:
+        """Return the records that saving *network* changes: a new default displaces the old one."""
+        displaced = [
+            other.model_copy(update={"default": False})
+            for other in _others(self._topology.networks, network.name)
+            if network.default and definition.is_default_beside(network.name, other)
+        ]
+        return [RecordChange(NETWORKS.name, one.name, one) for one in (network, *displaced)]
+
     async def check_new(self, request: CreateNetwork) -> GuestNetwork:
         """Return the network that :meth:`create` would make, or raise its refusal."""
         draft = definition.define(request)
@@ -127,11 +148,17 @@ class NetworkAdministration:
             _edited(name, request, self._topology.networks, self._nics_in(name))
 
         return Change(
-            endings=[*endings_of_edit(before, after, nics, self._vm_filters)], check=check
+            records=self._records_with(after),
+            endings=[*endings_of_edit(before, after, nics, self._vm_filters)],
+            check=check,
         )
 
     def _nics_in(self, name: str) -> Sequence[NicRecord]:
-        return [nic for nic in self._topology.nics.values() if nic.network == name]
+        return [
+            nic
+            for nic in self._topology.nics.values()
+            if nic.network == name and not is_released(nic.vm_id)
+        ]
 
     async def _check_hosts(self, before: GuestNetwork, request: EditNetwork) -> Node | None:
         """Raise what the hosts have against *request*, and return the gateway's new node, if any."""
@@ -180,7 +207,7 @@ class NetworkAdministration:
         users = [nic.vm_name for nic in nics] + [
             vm.name
             for vm in self._inventory.vms.values()
-            if any(nic.network == name for nic in vm.nics)
+            if any(nic.network == name for nic in vm.nics) and not is_released(vm.id)
         ]
         if users:
             raise VmConflictError(
@@ -317,7 +344,8 @@ class NetworkAdministration:
         if self._topology.own_id:
             with contextlib.suppress(StateUnavailableError):
                 collections = await self._topology.cluster.start()
-                return (await collections.read_all(NETWORKS, within=READ_SECONDS)).values()
+                stored = await collections.read_all(NETWORKS, within=READ_SECONDS)
+                return with_assumed(NETWORKS, stored).values()
         return [*self._topology.networks.values()]
 
     async def _check_outside_addresses(self, addresses: Sequence[str], what: str) -> None:
@@ -344,10 +372,11 @@ class NetworkAdministration:
             vm.name
             for vm in local.values()
             if vm.firewall and any(rule.peer_network == name for rule in vm.firewall.rules)
+            if not is_released(vm.id)
         ]
         for id, record in self._topology.vms.items():
             rules = (record.spec.get("firewall") or {}).get("rules", ())
-            if record.node != self._own.id and id not in local:
+            if record.node != self._own.id and id not in local and not is_released(id):
                 found += [record.name for rule in rules if rule.get("peer_network") == name]
         return found
 

@@ -117,6 +117,8 @@ class ForwardedRequest(PeerMessage):
     request: dict[str, Any]
     caller: ForwardedCaller
     if_match: tuple[str, ...] | None = None
+    assumed: dict[str, Any] | None = None
+    """For a step of a sequence of dry runs. The response's facts then have its ``outcome``."""
 
 
 class ForwardedResponse(PeerMessage):

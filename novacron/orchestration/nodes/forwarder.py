@@ -28,6 +28,7 @@ from novacron.errors import (
     TransientError,
     UnansweredError,
 )
+from novacron.orchestration.frame.cluster_records import current_trial
 from novacron.orchestration.frame.peer_calls import Empty, PeerCall, ask_each
 from novacron.orchestration.frame.peers import ERRORS_BY_CODE, Node, Peers, UnknownRequestError
 from novacron.orchestration.frame.requests import WatchTask
@@ -261,6 +262,10 @@ class Forwarder:
     ) -> JsonObject:
         if tags := conditions.take_for_peer(request.name.rpartition(":")[2]):
             request = request.model_copy(update={"name": IF_MATCH + request.name, "if_match": tags})
+        trial = current_trial() if request.name.rpartition(":")[2].startswith("plan.") else None
+        if trial is not None:
+            assumed = trial.assumptions.model_dump(mode="json")
+            request = request.model_copy(update={"assumed": assumed})
         try:
             response = await call.call(
                 self._peers, node.id, request, timeout_seconds=timeout_seconds
@@ -281,6 +286,8 @@ class Forwarder:
             facts.update({key: str(told[key])[:200] for key in _PEER_FACTS if key in told})
         if response.problem is not None:
             raise error_from_problem(response.problem).on_node(node.name)
+        if trial is not None:
+            trial.take_outcome((response.facts or {}).get("outcome"))
         conditions.show_forwarded((response.facts or {}).get("etag"))
         return response.answer or {}
 

@@ -12,7 +12,7 @@ import trio
 from novacron.cluster.state.errors import StateError, StateUnavailableError, VoterRequiredError
 from novacron.cluster.state.store import Expect, Put
 from novacron.errors import Missing, NovaCronError
-from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords, with_assumed
 from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.frame.records.projects import (
     DELETIONS,
@@ -114,6 +114,19 @@ class ProjectAdministration:
         return project
 
     async def create(self, request: CreateProject) -> responses.Project:
+        await self.add(request.name, await self._check_new(request))
+        return await self.view(request.name)
+
+    async def plan_create(self, request: CreateProject) -> Change:
+        name, project = request.name, await self._check_new(request)
+        await self._cluster.load(BRIEF_SECONDS)
+        _check_absent(name, self._cluster.view(PROJECTS).get(name))
+        return Change(
+            records=[RecordChange(PROJECTS.name, name, project)],
+            check=partial(self._require_release, f"cannot create project {name}"),
+        )
+
+    async def _check_new(self, request: CreateProject) -> Project:
         name = request.name
         if is_test_project(name) and not (request.description or "").startswith(TEST_PROJECT_MARK):
             raise VmInvalidError(
@@ -123,19 +136,14 @@ class ProjectAdministration:
             )
         await self._neighbours.query_changes()
         settings = await self._resolve(request, None, f"cannot create project {name}")
-        await self.add(name, _edited(Project(created_at=0.0), settings))
-        return await self.view(name)
+        return _edited(Project(created_at=0.0), settings)
 
     async def add(self, name: str, project: Project) -> None:
         """Store a new project. Raises NovaCronError."""
         what = f"cannot create project {name}"
 
         def unless_taken(old: Project | None) -> Project:
-            if or_default(name, old) is not None:
-                raise VmConflictError(
-                    f"project {name} already exists",
-                    remedy=f"choose another name, or change it: novacron project edit {name}",
-                )
+            _check_absent(name, old)
             return project.model_copy(update={"created_at": clock.wall()})
 
         await self._require_release(what)
@@ -387,7 +395,8 @@ class ProjectAdministration:
                     remedy="use --allow user-network",
                 )
             collections = await self._cluster.load()
-            known = {*await collections.read_all(NETWORKS)} if collections else set()
+            stored = await collections.read_all(NETWORKS) if collections else {}
+            known = {*with_assumed(NETWORKS, stored)}
             known.update(old.networks if old else ())
             changes["networks"] = _existing(names, known, "network", what)
         if request.images:
@@ -500,3 +509,11 @@ def _existing(
 def listed(names: Collection[str]) -> str:
     more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
     return ", ".join(sorted(names)[:MAX_NAMED]) + more
+
+
+def _check_absent(name: str, record: Project | None) -> None:
+    if or_default(name, record) is not None:
+        raise VmConflictError(
+            f"project {name} already exists",
+            remedy=f"choose another name, or change it: novacron project edit {name}",
+        )

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
+from novacron.orchestration.frame.cluster_records import assumed
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.vms.component import Vms
 
@@ -34,8 +35,8 @@ class Projects(Feature["ProjectServices"]):
 
     async def _has_record(self, name: str) -> bool:
         """Works while the component is down, which must neither stop nor unleash ``default``."""
-        if (collections := await self.context.cluster.load(LOAD_SECONDS)) is None:
+        if await self.context.cluster.load(LOAD_SECONDS) is None and assumed() is None:
             return False
         from novacron.orchestration.frame.records.projects import PROJECTS
 
-        return name in collections.view(PROJECTS)
+        return name in self.context.cluster.view(PROJECTS)

@@ -5,12 +5,13 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager
+from operator import add
 from typing import Final
 
 import trio
 
 from novacron.cluster.state.errors import StateError
-from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.cluster_records import ClusterRecords, assumed
 from novacron.orchestration.frame.records.projects import (
     PROJECTS,
     RESERVATIONS,
@@ -162,7 +163,7 @@ class ProjectAdmission:
 
     async def _change_to(self, vm: Vm, what: str, trashed: Vm | None) -> tuple[Claim, list[Need]]:
         guest = await self._ledger.guest_use(vm.id)
-        project, before = project_of(vm.name), self._inventory.vms.get(vm.id)
+        project, before = project_of(vm.name), self._inventory.find(vm.id)
         if before is None or project_of(before.name) != project:
             freed = NOTHING
             if trashed is not None and project_of(trashed.name) == project:
@@ -190,7 +191,7 @@ class ProjectAdmission:
             self._judge(claim, needs)
             return
         except ProjectQuotaError:
-            await trio.sleep(SETTLE_SECONDS)
+            await trio.sleep(0 if (taken := assumed()) and taken.is_settled else SETTLE_SECONDS)
         except VmError:
             pass
         await self._read_latest(claim.project)
@@ -203,7 +204,12 @@ class ProjectAdmission:
         check_needs(name, project, needs, claim.what)
         if claim.limits(project.quota):
             held = self._cluster.view(RESERVATIONS).get(name)
-            check_quota(claim, project.quota, *self._usage.with_share(name, claim.key, held))
+            used, own = self._usage.with_share(name, claim.key, held)
+            if taken := assumed():
+                used = Use(*map(add, used, taken.quota.get(name, NOTHING)))
+                if (vm := taken.vm_with(claim.key)) and project_of(vm.name) == name:
+                    own = use_of(vm)
+            check_quota(claim, project.quota, used, own)
 
     def _known(self, name: str) -> Project | None:
         return or_default(name, self._cluster.view(PROJECTS).get(name))

@@ -64,7 +64,7 @@ class KnownVms:
 
     def get(self, id: VmId) -> PlacedVm | None:
         """Raises VmUnavailableError if only a later release can read the VM's record."""
-        if vm := self._inventory.vms.get(id):
+        if vm := self._inventory.find(id):
             return self.here(vm)
         record = self._record(id)
         return PlacedVm(record.vm(), record.node, record.node_name) if record else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from novacron.orchestration.frame.cluster_records import assumed, assumed_networks
 from novacron.orchestration.frame.requests import CreateVm, EditVm, OfVm
 from novacron.orchestration.host import Host as LocalHost
 from novacron.orchestration.host.context import NodeContext
@@ -172,7 +173,7 @@ class Scheduler:
             away=frozenset(request.away_from),
             data={image.sha256: image.file_bytes for image in images},
         )
-        decided = await build_fleet(hosts, self._fill_to)
+        decided = await build_fleet(map(_after_earlier_steps, hosts), self._fill_to)
         if request.start:
             listed = {
                 own.id: own_vms.running(),
@@ -260,7 +261,10 @@ class Scheduler:
 
 
 def _networks_of(request: CreateVm) -> frozenset[str]:
-    return frozenset(one.network.lower() for one in request.nics) - {USER_NETWORK}
+    return frozenset(one.network.lower() for one in request.nics) - {
+        USER_NETWORK,
+        *assumed_networks(),
+    }
 
 
 def _may_fit_by_now(one: Neighbour, request: CreateVm) -> bool:
@@ -291,4 +295,17 @@ def _host_without_vm(host: Host, need: Need) -> Host:
         free=free,
         used_cpus=host.used_cpus - need.amounts[CPUS],
         used_memory=host.used_memory - need.amounts[MEMORY],
+    )
+
+
+def _after_earlier_steps(host: Host) -> Host:
+    """Return *host* with the VMs that the present dry run takes as started or stopped."""
+    if (taken := assumed()) is None or host.id not in taken.room:
+        return host
+    cpus, memory_bytes = taken.room[host.id]
+    free = {CPUS: host.free[CPUS] - cpus, MEMORY: host.free[MEMORY] - memory_bytes}
+    return host._replace(
+        free={**host.free, **free},
+        used_cpus=host.used_cpus + cpus,
+        used_memory=host.used_memory + memory_bytes,
     )

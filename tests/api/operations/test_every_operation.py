@@ -376,6 +376,8 @@ async def vms(call: Rest) -> None:
     await call("vm.import.plan", descriptor="name: db\nsata0: local:vm-100-disk-0")
     await call.task("vm.create", **web)
     assert (await call("plan.vm.replace", vm="web", **web))["refusal"] is None
+    steps = [{"method": "PATCH", "path": "/vms/web", "body": {"cpus": 2}}]
+    assert (await call("plan.sequence", steps=steps))["plans"][0]["refusal"] is None
     id = (await call("vm.edit", vm="web", cpus=2))["id"]
     await call.task("vm.snapshot", vm="web", name="before")
     assert (await call("vm.snapshot.read", vm="web", snapshot="before"))["current"]

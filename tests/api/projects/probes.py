@@ -188,6 +188,8 @@ PLAIN_TEXTS = {
     "backup.attach disk",  # It is one of the backup that `source` names.
     # These belong to the hosts or to the cluster.
     *("pci_devices", "host_address", "bridge", "url", "target", "node"),
+    # Each step passes the guard as a call of its own; see tests/api/operations/test_sequences.py.
+    *("sequence steps.path", "sequence steps.body", "sequence steps.project", "sequence"),
     "descriptor",  # It is walked with the archives; see forged_archive.
 }
 """The texts that name no resource of a project, as ``FIELD`` or ``OPERATION FIELD``."""
@@ -255,6 +257,7 @@ def example(row: Row, own: Holding, url: str) -> Json:
         "password": "wrong",
         "url": f"{url}/livez",
         "descriptor": _PROXMOX,
+        "steps": [{"method": "PATCH", "path": f"/vms/{own.word}", "body": {"cpus": 1}}],
     }
     fields = row.request_record().model_fields
     found = {name: required[name] for name, info in fields.items() if info.is_required()}

@@ -72,6 +72,12 @@ class RealCluster:
         assert task["state"] == "done", task
         return task["result"]
 
+    def elsewhere(self, vm: str) -> dict[str, str] | None:
+        """Return where the node says that a VM is which it does not have."""
+        response = self._http.get(f"vms/{vm}")
+        assert response.status_code == 404, response.text
+        return response.json().get("elsewhere")
+
     @contextlib.contextmanager
     def using(self, token: str) -> Iterator[None]:
         """Run commands with *token*; :meth:`ask` stays the administrator's."""

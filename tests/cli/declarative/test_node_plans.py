@@ -7,7 +7,6 @@ import pytest
 
 from novacron.cli.client import NodeClient
 from novacron.cli.client_errors import CannotPlanError, NodeBusyError
-from novacron.cli.declarative import node_plans
 from tests.cli.declarative.real_cluster import in_thread, real_cluster
 
 pytestmark = pytest.mark.slow
@@ -47,13 +46,26 @@ def a_refusal_comes_before_the_pruning(cluster):
         assert cluster.names("vms") == ["db", "web"]
 
 
-def room_is_checked_unless_earlier_steps_may_free_it(cluster):
+def room_is_checked_even_after_a_deletion(cluster):
     huge = {"state": "running", "memory": "9T"}
     error = cluster.attempt(site(db={}, web={}, small={}, new=huge)).error
     assert "nothing was changed" in error.what
     assert cluster.names("vms") == ["db", "web"]
-    shown = cluster.apply(site(web={}, new=huge), "--prune", "--dry-run")
-    assert "fits only if earlier steps free enough" in shown
+    assert "too large" in cluster.attempt(site(web={}, new=huge), *PRUNE).error.why
+    assert cluster.names("vms") == ["db", "web"]
+
+
+def a_nic_in_a_new_network_is_refused_at_its_line(cluster):
+    file = """networks: {back: {subnets: 10.20.0.0/24}}
+vms:
+  new:
+    state: stopped
+    disks: {root: {size: 1M}}
+    nics:
+      - {network: back, trunk: 10, anti_spoofing: false}
+"""
+    assert "site.yaml:7: new: " in cluster.attempt(file).error.why
+    assert cluster.names("networks") == []
 
 
 def what_a_node_lacks_stops_no_other_step(cluster):
@@ -62,22 +74,25 @@ def what_a_node_lacks_stops_no_other_step(cluster):
 
 
 def an_older_node_applies_the_file_without_a_plan(cluster):
-    with patch.object(NodeClient, "plan", side_effect=CannotPlanError("no", why="too old")) as plan:
+    with patch.object(
+        NodeClient, "plan_steps", side_effect=CannotPlanError("no", why="too old")
+    ) as plan:
         shown = cluster.apply(site(web={"tags": []}), *PRUNE)
     assert (plan.call_count, cluster.names("vms")) == (1, ["web"])
-    assert "unknown: the node made no plan of these changes: too old" in shown
+    assert (
+        "unknown: the node made no plan of these changes, so it cannot check them: too old" in shown
+    )
     assert "- VM db\n    disks to the trash: root\n" in shown
 
 
 def nodes_that_cannot_plan_are_not_asked_for_every_step(cluster):
     error = NodeBusyError("no quorum")
     with (
-        patch.object(NodeClient, "plan", side_effect=error) as plan,
-        patch.object(node_plans, "MAX_WASTED_SECONDS", 0),
+        patch.object(NodeClient, "plan_steps", side_effect=error) as plan,
     ):
         shown = cluster.apply(site(db={"cpus": 2}, web={"cpus": 2}), "--dry-run")
     assert plan.call_count == 1
-    assert "unknown: no quorum\nunknown: later steps were not planned" in shown
+    assert "unknown: no quorum\n" in shown
 
 
 async def test_the_nodes_plan_a_file(tmp_path):
@@ -85,7 +100,8 @@ async def test_the_nodes_plan_a_file(tmp_path):
         cluster.apply(site(db={}, web={"tags": ["prod"], "after": ["db"]}))
         losses_are_shown_once(cluster)
         a_refusal_comes_before_the_pruning(cluster)
-        room_is_checked_unless_earlier_steps_may_free_it(cluster)
+        room_is_checked_even_after_a_deletion(cluster)
+        a_nic_in_a_new_network_is_refused_at_its_line(cluster)
         what_a_node_lacks_stops_no_other_step(cluster)
         nodes_that_cannot_plan_are_not_asked_for_every_step(cluster)
         an_older_node_applies_the_file_without_a_plan(cluster)

@@ -135,9 +135,9 @@ def a_quota_judges_the_whole_file(cluster, members):
 
     with cluster.using(members["shop"]):
         two_more = f"vms: {{a: {{{BLANK}}}, b: {{{BLANK}}}}}"
-        assert "3 VMs: 2 in use, 2 more requested; and of 4 vCPUs" in refusal(two_more)
+        assert re.search(r"yaml:1: b: .* 3 VMs: 3 in use, 1 more requested", refusal(two_more))
         disks = "vms: {db: {state: stopped, disks: {root: {size: 12M}, data: {size: 12M}}}}"
-        assert re.search("of disk: .*, 22 MiB more", refusal(disks, "--dry-run"))
+        assert re.search("yaml:1: db: .* of disk: .*, 12 MiB more", refusal(disks, "--dry-run"))
         # Growth comes first in the file, and fits only after the other VM has shrunk.
         cluster.apply(
             "vms: {web: {state: stopped, cpus: 3, after: []}, db: {state: stopped, cpus: 1}}"

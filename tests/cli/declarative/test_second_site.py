@@ -156,8 +156,12 @@ def switch_away(main, dr):
     assert "holds its copy from site main" in problems(dr, at_dr)
     assert not dr.names("vms")
 
+    id = main.ask("vms/db")["id"]
+    assert [dr.elsewhere(one)["kind"] for one in ("db", id)] == ["copy"] * 2
     main.ask("sites/dr/switch", "POST", vms=["db"])
     wait_until(lambda: main.names("vms") == ["web"], every=0.1)
+    assert main.elsewhere("db") == main.elsewhere(id) == {"kind": "site", "site": "dr"}
+    assert main.elsewhere("never") is None
     shown = main.apply(shop(), "--prune")
     assert "site dr runs it" in shown
     assert UNCHANGED in shown

@@ -7,7 +7,7 @@ Every boot imports this module, but none of the package's others.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from functools import partial, update_wrapper
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
@@ -52,6 +52,11 @@ _BY_MODULE: Final = {
 It takes the handler's arguments, and returns a :class:`novacron.orchestration.host.promises.Change`.
 """
 PLANNED: Final = {name: module for module, names in _BY_MODULE.items() for name in names.split()}
+ONLY_IN_SEQUENCES: Final = {
+    "network.create": "novacron.api.operations.plans.networks",
+    "project.create": "novacron.api.operations.plans.projects",
+}
+"""These end nothing, so only the steps that follow them need their dry runs."""
 
 
 def with_plans(operations: Iterable[Operation], services: Services) -> Iterator[Operation]:
@@ -59,7 +64,7 @@ def with_plans(operations: Iterable[Operation], services: Services) -> Iterator[
     dry_runs = []
     for operation in operations:
         if operation.name in PLANNED:
-            dry_runs.append(_dry_run_of(operation, services))
+            dry_runs.append(dry_run_of(operation, services))
             handler = partial(_plan_and_change, services, operation)
             yield operation._replace(handler=update_wrapper(handler, operation.handler))
         else:
@@ -67,7 +72,7 @@ def with_plans(operations: Iterable[Operation], services: Services) -> Iterator[
     yield from dry_runs
 
 
-def _dry_run_of(operation: Operation, services: Services) -> Operation:
+def dry_run_of(operation: Operation, services: Services) -> Operation:
     handler, access = partial(_plan, services, operation), operation.access
     handler.__doc__ = (
         f"Show what `{operation.name}` would end, destroy or refuse, and change nothing (dry run)."
@@ -91,7 +96,8 @@ def _dry_run_of(operation: Operation, services: Services) -> Operation:
 async def _describe(
     services: Services, operation: Operation, caller: Caller, request: Any
 ) -> Change:
-    changes = import_module(PLANNED[operation.name]).Changes(services)
+    module = PLANNED.get(operation.name) or ONLY_IN_SEQUENCES[operation.name]
+    changes = import_module(module).Changes(services)
     change: Change = await getattr(changes, operation.name.replace(".", "_"))(caller, request)
     return change
 
@@ -102,6 +108,25 @@ async def _plan(services: Services, operation: Operation, caller: Caller, reques
     return await Planning(services).dry_run(
         partial(_describe, services, operation, caller, request), caller
     )
+
+
+async def run_assuming(
+    assumed: dict[str, Any],
+    node: str,
+    work: Callable[[], Awaitable[Response]],
+    facts: dict[str, Any],
+) -> Response:
+    """Judge a step of a peer's sequence on this *node*, and put its outcome into *facts*."""
+    from novacron.api.operations.plans.claims import read_assumptions
+    from novacron.orchestration.frame.assumptions import Trial
+    from novacron.orchestration.frame.cluster_records import judging
+
+    trial = Trial(read_assumptions(assumed), node)
+    with judging(trial):
+        response = await work()
+    if trial.outcome is not None:
+        facts["outcome"] = trial.outcome.model_dump(mode="json")
+    return response
 
 
 async def _plan_and_change(

@@ -20,8 +20,12 @@ from novacron.errors import (
     TransientError,
     UnavailableError,
 )
+from novacron.orchestration.frame.assumptions import Outcome, VmOutcome
+from novacron.orchestration.frame.cluster_records import current_trial
 from novacron.orchestration.frame.peers import PeerStartingError, UnknownRequestError
-from novacron.orchestration.host.promises import Change
+from novacron.orchestration.host.promises import Change, PlacedVm
+from novacron.orchestration.networks.records import NETWORKS
+from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.promises.component import Promises
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmUnavailableError
@@ -59,8 +63,7 @@ class Planning(Group):
             if is_unavailable(exc) and not is_lacking:
                 plan["unknown"].append(f"cannot tell whether this would be refused: {exc}")
             elif is_lacking or isinstance(exc, ConflictError | InvalidError | LimitError):
-                what, why, remedy = exc.what, exc.why, exc.remedy
-                plan["refusal"] = {"code": exc.code, "what": what, "why": why, "remedy": remedy}
+                plan["refusal"] = refused_plan(exc)["refusal"]
             else:
                 raise
         return plan
@@ -92,9 +95,35 @@ class Planning(Group):
     ) -> responses.Plan:
         planner = (await self._use(Promises)).planner
         scope = caller.scope
+        if (trial := current_trial()) is not None:
+            trial.outcome = self._outcome_of(change)
         return await planner.plan(
             change, scope.allows, is_dry_run=is_dry_run, hides_causes=scope.usable is not None
         )
+
+    def _outcome_of(self, change: Change) -> Outcome:
+        """Return what the later steps of a sequence must take as done."""
+        host, own = self._host, self._orchestration.context.own
+        placed = {vm.id: PlacedVm(vm, own.id, own.name) for vm in change.edited}
+        vms = [
+            VmOutcome(
+                id=id,
+                before=host.inventory.find(id),
+                after=vm.spec if vm else None,
+                node=vm.node if vm else own.id,
+                was_on=own.id,
+                was_running=host.power.state(id).has_qemu,
+                stops=change.power.get(id) == "stops",
+                to_trash=change.removal == "trashes",
+            )
+            for id, vm in {**change.vms, **placed}.items()
+            # A change of many VMs, such as a drain, also lists those of other nodes.
+            if host.inventory.find(id) or id not in self._orchestration.context.cluster.view(VMS)
+        ]
+        records = [(one.collection_name, one.key, one.record) for one in change.records]
+        known = self._orchestration.context.cluster.view(NETWORKS)
+        new = [key for name, key, _ in records if name == NETWORKS.name and key not in known]
+        return Outcome(vms=vms, records=records, new_networks=new)
 
 
 def is_unavailable(error: NovaCronError) -> bool:
@@ -121,6 +150,14 @@ def _is_lack(error: NovaCronError) -> bool:
 
 def unknown_plan(why: str) -> responses.Plan:
     return {**_empty_plan(), "unknown": [f"cannot plan this change: {why}"]}
+
+
+def refused_plan(error: NovaCronError) -> responses.Plan:
+    what, why, remedy = error.what, error.why, error.remedy
+    return {
+        **_empty_plan(),
+        "refusal": {"code": error.code, "what": what, "why": why, "remedy": remedy},
+    }
 
 
 def _empty_plan() -> responses.Plan:

@@ -12,10 +12,13 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.login_requests import RenameProject
     from novacron.orchestration.host.promises import Change
-    from novacron.orchestration.projects.requests import EditProject, OfProject
+    from novacron.orchestration.projects.requests import CreateProject, EditProject, OfProject
 
 
 class Changes(Group):
+    async def project_create(self, caller: Caller, request: CreateProject) -> Change:
+        return await (await self._use(Projects)).projects.plan_create(request)
+
     async def project_edit(self, caller: Caller, request: EditProject) -> Change:
         name = await ProjectRecords(self._services).name_of(request.project)
         request = request.model_copy(update={"project": name})

@@ -1,0 +1,201 @@
+"""``POST /plans`` judges each step as if the earlier ones had been made."""
+
+from __future__ import annotations
+
+import pytest
+
+from novacron.api import sequences
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.networks import survey
+from novacron.orchestration.projects import rules
+from novacron.units import MIB
+from tests.api.nodes import Node, Pair
+from tests.api.projects.teams import token
+from tests.api.vm_layer import Vm, done
+
+SMALL = {"memory_bytes": 64 * MIB, "disk_bytes": MIB, "start": False}
+BACK = {"name": "back", "subnets": ["10.20.0.0/24"]}
+
+
+@pytest.fixture(autouse=True)
+def quick_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def examine_host(*arguments):
+        return survey._Findings(mtu=1500)
+
+    monkeypatch.setattr(survey.Surveyor, "_examine_host", examine_host)
+    monkeypatch.setattr(rules, "SETTLE_SECONDS", 0)
+
+
+def step(route: str, project: str | None = None, /, **body) -> dict:
+    method, path = route.split()
+    return {"method": method, "path": path, "body": body, "project": project}
+
+
+def create(name: str, path: str = "/vms", **fields) -> dict:
+    return step(f"POST {path}", name=name, **SMALL | fields)
+
+
+def nic(address: str) -> list[dict]:
+    return [{"network": "back", "ips": [address]}]
+
+
+async def post(node: Node, *steps: dict, secret: str | None = None, **fields):
+    async with node.client(secret) if secret else node.client() as client:
+        return await client.post("/plans", json={"steps": steps, **fields})
+
+
+async def refusals(node: Node, *steps: dict, **options) -> list[str]:
+    response = await post(node, *steps, **options)
+    assert response.status_code == 200, response.text
+    found = [plan["refusal"] for plan in response.json()["plans"]]
+    return [f"{one['code']}: {one['what']}: {one['why']}" if one else "" for one in found]
+
+
+async def test_a_quota_counts_what_earlier_steps_add_and_free(node: Node) -> None:
+    *passed, third, raised, again, deleted, fourth, too_large = await refusals(
+        node,
+        step("POST /projects", name="shop", vms=2, disk_bytes=5 * MIB),
+        step("POST /vms", "shop", name="a", **SMALL),
+        create("shop_b"),
+        create("shop_c"),
+        step("PATCH /projects/shop", vms=3),
+        create("shop_c"),
+        step("DELETE /vms/a?trash=true", "shop"),
+        create("shop_a"),
+        step("POST /vms/shop_a/disks", name="data", size_bytes=2 * MIB),
+    )
+    assert [*passed, raised, again, deleted, fourth] == [""] * 7
+    assert "2 VMs: 2 in use, 1 more requested" in third
+    assert "4 MiB in use, 2 MiB more requested" in too_large
+    assert [one["name"] for one in (await node.get("/projects"))["projects"]] == ["default"]
+    assert (await node.get("/vms"))["vms"] == []
+
+
+async def test_a_name_address_or_port_goes_to_one_vm(node: Node) -> None:
+    port = [{"host_address": "0.0.0.0", "host_port": 18080, "guest_port": 80}]
+    network, first, name, address, published, used, *handed_over = await refusals(
+        node,
+        step("POST /networks", **BACK),
+        create("a", nics=nic("10.20.0.5"), publish=port),
+        create("A"),
+        create("b", nics=nic("10.20.0.5")),
+        create("b", nics=nic("10.20.0.6"), publish=port),
+        step("DELETE /networks/back"),
+        step("PATCH /vms/a", publish=[]),
+        step("DELETE /vms/a/nics/back"),
+        create("b", nics=nic("10.20.0.5"), publish=port),
+    )
+    assert [network, first, *handed_over] == [""] * 5
+    for refusal, taken in ((name, "name a"), (address, "10.20.0.5"), (published, "18080")):
+        assert f"{taken}: after the earlier steps, it is in use by a" in refusal
+    assert used.endswith("in use by a")
+    assert (await node.get("/networks"))["networks"] == []
+
+
+async def test_the_parts_of_an_edit_see_each_other(node: Node, web: Vm) -> None:
+    disk = step("POST /vms/web/disks", name="data", size_bytes=MIB)
+    added, twice, protected, kept, lifted, removed, deleted, gone, anew = await refusals(
+        node,
+        disk,
+        disk,
+        step("PATCH /vms/web", protect=True),
+        step("DELETE /vms/web/disks/data"),
+        step("PATCH /vms/web", protect=False),
+        step("DELETE /vms/web/disks/data"),
+        step("DELETE /vms/web?force=true"),
+        step("PATCH /vms/web", cpus=1),
+        create("web"),
+    )
+    assert [added, protected, lifted, removed, deleted, anew] == [""] * 6
+    assert "data" in twice
+    assert "protected" in kept
+    assert gone.startswith("vm.not_found")
+
+
+async def test_what_cannot_be_judged_blocks_nothing_and_still_counts(node: Node) -> None:
+    response = await post(
+        node,
+        step("PATCH /projects/default", vms=2),
+        step("POST /images", name="base"),
+        create("db", image="base"),
+        create("web", after=["db"]),
+        create("third"),
+        create("fourth", image="misspelt"),
+    )
+    _, *open_ended, third, misspelt = response.json()["plans"]
+    assert [(one["refusal"], len(one["unknown"])) for one in open_ended] == [(None, 1)] * 3
+    assert third["refusal"]["code"] == "project.quota"
+    assert "misspelt" in str(misspelt["refusal"])
+
+
+@pytest.mark.slow
+async def test_steps_on_other_nodes_share_quota_networks_and_room(pair: Pair, web_on_b: Vm) -> None:
+    capacity = pair.b.real[Orchestration].host.admission.capacity
+    capacity.memory_limit_bytes = 100 * MIB
+    on_b = "/nodes/b/vms"
+    found = await refusals(
+        pair.a,
+        step("PATCH /projects/default", vms=3),
+        step("POST /networks", **BACK),
+        create("one", on_b, start=True, nics=nic("10.20.0.5")),
+        create("two", on_b, start=True),
+        create("two", "/nodes/a/vms", nics=nic("10.20.0.5")),
+        step("POST /vms/one/stop"),
+        create("two", on_b, start=True),
+        create("three", on_b),
+        step("DELETE /vms/web"),
+        create("web", on_b),
+    )
+    codes = [one.partition(":")[0] for one in found]
+    assert codes == ["", "", "", "vm.capacity", "vm.conflict", "", "", "project.quota", "", ""], (
+        found
+    )
+
+
+async def test_a_sequence_goes_on_for_its_caller_until_it_expires(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sequences, "CALL_SECONDS", -1)
+    first = (await post(node, create("a"), create("b"))).json()
+    assert len(first["plans"]) == 1
+    id = first["sequence"]
+    assert await refusals(node, create("a"), sequence=id) != [""]
+    assert await refusals(node, create("b"), sequence=id) == [""]
+    assert await refusals(node, create("a")) == [""]
+    member = await token(node, "default")
+    assert (await post(node, sequence=id, secret=member)).status_code == 409
+    assert (await post(node, *[create("a")] * 101)).status_code == 422
+    monkeypatch.setattr(sequences, "MAX_KEPT_STEPS", 1)
+    assert (await post(node, sequence=id)).status_code == 409
+
+
+async def test_a_member_has_only_the_rights_of_each_step(node: Node, web: Vm) -> None:
+    async with node.client() as client:
+        assert (await client.post("/projects", json={"name": "shop"})).is_success
+        await done(node, await client.post("/vms", json={"name": "shop_db", **SMALL}))
+    id = (await node.get("/vms/shop_db"))["id"]
+    member = await token(node, "default")
+    quota, foreign, absent, new, own = await refusals(
+        node,
+        step("PATCH /projects/default", vms=9),
+        step("DELETE /vms/shop_db"),
+        step("DELETE /vms/shop_no"),
+        create("shop_new"),
+        create("new"),
+        secret=member,
+    )
+    assert [quota.partition(":")[0], new.partition(":")[0], own] == ["api.forbidden"] * 2 + [""]
+    assert foreign == absent.replace("shop_no", "shop_db") != ""
+
+    async with node.client(member) as client:
+        found = [(await client.get(f"/vms/{one}")).json() for one in (id, id[:8], "shop_db", "no")]
+    assert [one.get("elsewhere") for one in found] == [{"kind": "project"}, None, None, None]
+    assert "shop" not in str(found[0])
+
+
+async def test_new_vms_share_the_addresses_of_a_subnet(node: Node) -> None:
+    vms = [create(f"vm{number}", nics=[{"network": "back"}]) for number in range(6)]
+    network = step("POST /networks", name="back", subnets=["10.20.0.0/29"])
+    *fit, sixth, _, again = await refusals(node, network, *vms, step("DELETE /vms/vm0"), vms[-1])
+    assert [*fit, again] == [""] * 7
+    assert "no free address" in sixth
