@@ -556,6 +556,7 @@ type MigrationResult struct {
 	Seconds         *float64          `json:"seconds,omitzero"`
 	Promise         *MigrationPromise `json:"promise,omitzero"`
 	Node            string            `json:"node"`
+	Plan            *Plan             `json:"plan,omitzero"`
 }
 
 type MissingNode struct {
@@ -609,6 +610,7 @@ type NewVmResult struct {
 	NotCarriedOver []string       `json:"not_carried_over,omitzero"`
 	Backup         *VmBackup      `json:"backup,omitzero"`
 	Frozen         *bool          `json:"frozen,omitzero"`
+	Plan           *Plan          `json:"plan,omitzero"`
 	VM             VmSummary      `json:"vm"`
 }
 
@@ -865,6 +867,7 @@ type RestoreAllResult struct {
 	Networks       []string       `json:"networks,omitzero"`
 	Schedules      []string       `json:"schedules,omitzero"`
 	Notes          []string       `json:"notes,omitzero"`
+	Plan           *Plan          `json:"plan,omitzero"`
 }
 
 type RestoredVm struct {
@@ -969,6 +972,7 @@ type SiteRecoveryResult struct {
 	Vms    []SiteVmOutcome `json:"vms"`
 	Notes  []string        `json:"notes"`
 	Failed []string        `json:"failed"`
+	Plan   *Plan           `json:"plan,omitzero"`
 }
 
 type SiteRoundResult struct {
@@ -1208,6 +1212,7 @@ type TrashRestoreResult struct {
 	SecureBoot     *bool          `json:"secure_boot,omitzero"`
 	Chipset        *string        `json:"chipset,omitzero"`
 	Files          []string       `json:"files,omitzero"`
+	Plan           *Plan          `json:"plan,omitzero"`
 }
 
 type TrashSummary struct {
