@@ -49,7 +49,10 @@ async def require_room(
 
 
 async def require_thin_room(pools: Pools, disks: Iterable[Disk], what: str) -> None:
-    """For a dry run: raise VmCapacityError if a thin pool would refuse a volume for one of *disks*."""
-    for name in sorted({disk.pool for disk in disks if disk.kind == "disk"}):
-        if not is_thick(pools, name):
-            await pools.require_space(pools.get(name), EMPTY_VOLUME_BYTES, what, staged=False)
+    """For a dry run: raise VmCapacityError unless an empty volume fits where *disks* take no space.
+
+    :func:`require_room` checks their other pools.
+    """
+    volumes = [disk for disk in disks if disk.kind == "disk"]
+    for name in sorted({disk.pool for disk in volumes} - by_pool(pools, volumes).keys()):
+        await pools.require_space(pools.get(name), EMPTY_VOLUME_BYTES, what, staged=False)
