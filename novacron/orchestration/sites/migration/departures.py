@@ -37,7 +37,7 @@ from novacron.orchestration.sites.protection.records import PROTECTIONS, protect
 from novacron.orchestration.sites.recovery import core
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.orchestration.sites.recovery.messages import Maps
-from novacron.orchestration.sites.recovery.primaries import check_may_start
+from novacron.orchestration.sites.recovery.primaries import check_may_start, site_name
 from novacron.orchestration.sites.recovery.site_changes import change_of_departure
 from novacron.pacing import clock
 from novacron.tasks.queue import Task
@@ -88,7 +88,7 @@ class Departures:
     async def change(self, request: MigrateVmToSite) -> Change:
         vm = self.host.inventory.get(request.vm)
         await self.hearing.primaries.cluster.load()
-        site = self.sites.pairing(request.site)
+        site = self.sites.pairing(request.site).name
         change = change_of_departure([vm], site, restarts=request.offline)
 
         async def as_judged_there() -> Change:
@@ -244,7 +244,8 @@ class RouteToSite:
         return core.is_left_over(record, vm.current_generation())
 
     async def plan(self, vm: Vm, lacks: Sequence[Lack] | None) -> responses.Plan:
-        site = self._departures.sites.pairing(self._target.pairing)
+        # The pairing may have ended since the handover, which must still be recorded.
+        site = site_name(self._primaries.cluster, self._target.pairing)
         change = change_of_departure([vm], site, verdicts={vm.id: lacks})
         return await plan_losses(self._departures.hooks, change)
 

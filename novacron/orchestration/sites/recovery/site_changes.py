@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, cast
 
-from novacron.orchestration.frame.records.pairings import Pairing
 from novacron.orchestration.host.promises import Change, Ending, Loss, PlacedVm, Promise
 from novacron.orchestration.migration.messages import Lack
 from novacron.orchestration.networks.firewall_rules import rule_id
@@ -47,9 +46,9 @@ def lacks_of(id: VmId, plan: responses.Plan) -> tuple[Lack, ...] | None:
 
 
 def change_of_departure(
-    vms: Sequence[Vm], site: Pairing, *, restarts: bool = False, verdicts: Verdicts | None = None
+    vms: Sequence[Vm], site: str, *, restarts: bool = False, verdicts: Verdicts | None = None
 ) -> Change:
-    """The settings of *vms* go along to *site*, which judges them by its own hosts and grants.
+    """The settings of *vms* go along to the named *site*, which judges them by its hosts and grants.
 
     Without its *verdicts*, the change has only what this site knows.
     """
@@ -68,7 +67,7 @@ def change_of_departure(
         if promise.kind == "port" and promise.key:  # A firewall rule that names a VM.
             return promise.key in rules or not promise.holds
         if promise.kind == "site_copy":
-            return promise.subject == site.name  # That site copies the VM back.
+            return promise.subject == site  # That site copies the VM back.
         return promise.kind != "schedule"
 
     def endings(vm: Vm, lacks: Sequence[Lack]) -> Iterator[Ending]:
@@ -78,7 +77,7 @@ def change_of_departure(
         for one in lacks:
             if one.kind not in subjects or one.subject.lower() in subjects[one.kind]:
                 title, _, why = one.title.partition(": ")
-                title += f" at site {site.name}" + (f": {why}" if why else "")
+                title += f" at site {site}" + (f": {why}" if why else "")
                 kind = cast("responses.PromiseKind", one.kind)
                 yield Ending(vm.name, vm.id, kind, one.subject, title)
 
@@ -96,7 +95,7 @@ def change_of_departure(
         ],
         endings=[ending for vm in vms for ending in endings(vm, said.get(vm.id) or ())],
         unknown=[
-            f"site {site.name} has not said whether it can keep the ports, fail-over and other "
+            f"site {site} has not said whether it can keep the ports, fail-over and other "
             f"settings of {vm.name}; once the VM is there, run there: novacron vm check {vm.name}"
             for vm in vms
             if verdicts is not None and said.get(vm.id) is None and _depends_on_site(vm)

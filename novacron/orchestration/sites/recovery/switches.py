@@ -118,7 +118,7 @@ class Switches:
 
     async def plan(self, request: SwitchSite) -> Change:
         site, vms = await self._choose(request)
-        change = change_of_departure([vm for vm, _ in vms], site, restarts=True)
+        change = change_of_departure([vm for vm, _ in vms], site.name, restarts=True)
         return change._replace(refine=partial(self._as_judged_by, site, vms))
 
     async def _as_judged_by(self, site: Pairing, vms: Sequence[Leaving]) -> Change:
@@ -396,12 +396,14 @@ class Switches:
             else _failed(vm, "it stays here")
             for vm, _ in switch.vms
         ]
+        staying = {*switch.ids} - left
+        plan["effects"] = [one for one in plan["effects"] if one["vm_id"] not in staying]
         await switch.task.commit(result=with_plan(result_of(outcomes, notes), plan))
 
 
 def _judged(site: Pairing, vms: Sequence[Leaving], answer: Answer) -> Change:
     verdicts = {one.id: one.lacks for one in answer.vms}
-    return change_of_departure([vm for vm, _ in vms], site, restarts=True, verdicts=verdicts)
+    return change_of_departure([vm for vm, _ in vms], site.name, restarts=True, verdicts=verdicts)
 
 
 def _check_accepted(site: Pairing, answer: Answer) -> None:

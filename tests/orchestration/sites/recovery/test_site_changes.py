@@ -1,7 +1,5 @@
 """Which promises a VM takes along to another site."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from novacron.orchestration.host.promises import Promise
@@ -14,7 +12,7 @@ from novacron.vm.spec import Firewall, FirewallRule, Snapshot, Vm
 @pytest.mark.parametrize("kind", ["start_order", "near", "away_from"])
 def test_a_reference_ends_if_its_vm_stays_behind(kind):
     leaving = [Vm(name=name, memory_bytes=2**26) for name in ("web", "db")]
-    travels = change_of_departure(leaving, SimpleNamespace(name="dr"), restarts=True).travels
+    travels = change_of_departure(leaving, "dr", restarts=True).travels
 
     assert travels(Promise(kind, "", "db", "key"))
     assert not travels(Promise(kind, "", "mail", "key"))
@@ -22,7 +20,7 @@ def test_a_reference_ends_if_its_vm_stays_behind(kind):
     assert travels(Promise("port", "", "tcp:8080"))
 
 
-DR = SimpleNamespace(name="dr")
+DR = "dr"
 
 
 def test_a_firewall_rule_ends_if_its_vm_stays_behind():
