@@ -295,12 +295,10 @@ class Site:
             or (backup.id in vm.descent.backups and backup.vm.project == vm.project)
         ]
 
-    def last_backup(self, vm: Vm, *, is_alone: bool = False) -> Kept | None:
-        """Those of a deleted VM count for its heir. *is_alone*: whoever else could be that heir."""
+    def last_backup(self, vm: Vm) -> Kept | None:
+        """Those of a deleted VM count for its heir."""
         names = {backup.vm.id: backup.vm.name for backup in self.backups}
-        deleted = names.keys() - self.vms.keys() - self.away.keys()
-        rivals = [vm] if is_alone else self.vms.values()
-        ids = {vm.id, *(id for id in deleted if _successor(rivals, id, names[id]) is vm)}
+        ids = {vm.id, *(id for id in names if self.heir(id, names[id]) is vm)}
         counting = [backup for backup in self.own_backups(vm) if backup.vm.id in ids]
         return counting[-1] if counting and self.has_target else None
 
