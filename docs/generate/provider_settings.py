@@ -67,6 +67,7 @@ _KEPT = {
     "chipset": "i440fx, or q35 if another setting needs it",
     "os": "linux",
     "tpm": "false, or true for Windows",
+    "uuid": "empty",
 }
 """What a new VM gets. An existing one keeps its value, which its guest may depend on."""
 _MAXIMA = {"cpus": "max_cpus", "memory_bytes": "max_memory"}

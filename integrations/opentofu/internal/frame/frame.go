@@ -25,6 +25,9 @@ type Area struct {
 
 // Session is the provider's connection. Resources get it before the provider is configured.
 type Session struct {
+	// KeepsDataDisks is the provider's keep_data_disks.
+	KeepsDataDisks atomic.Bool
+
 	client atomic.Pointer[client.Client]
 }
 

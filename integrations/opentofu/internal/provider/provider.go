@@ -45,6 +45,7 @@ func (p *novacron) Configure(ctx context.Context, req provider.ConfigureRequest,
 		return
 	}
 	config := given.resolve(&resp.Diagnostics)
+	p.session.KeepsDataDisks.Store(given.keepsDataDisks(&resp.Diagnostics))
 	if !resp.Diagnostics.HasError() {
 		config.UserAgent = "terraform-provider-novacron/" + p.version
 		p.session.Connect(client.New(config))

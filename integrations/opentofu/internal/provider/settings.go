@@ -36,6 +36,7 @@ type settings struct {
 	CAFile        types.String   `tfsdk:"ca_file"`
 	Project       types.String   `tfsdk:"project"`
 	RetryTimeout  types.String   `tfsdk:"retry_timeout"`
+	KeepDataDisks types.Bool     `tfsdk:"keep_data_disks"`
 }
 
 var (
@@ -75,6 +76,10 @@ var settingsSchema = schema.Schema{
 			Optional: true, Validators: []validator.String{retryTimeout},
 			Description: "How long a call is repeated while no node can serve it. Default: 2m.",
 		},
+		"keep_data_disks": schema.BoolAttribute{
+			Optional:    true,
+			Description: "Whether a plan fails if a VM would lose a disk other than root that its discard_disks does not list. Default: NOVACRON_KEEP_DATA_DISKS, or else false.",
+		},
 	},
 }
 
@@ -98,6 +103,20 @@ func (s settings) resolve(diagnostics *diag.Diagnostics) client.Config {
 		config.Patience = time.Duration(min(*seconds, year)) * time.Second
 	}
 	return config
+}
+
+func (s settings) keepsDataDisks(diagnostics *diag.Diagnostics) bool {
+	if !s.KeepDataDisks.IsNull() {
+		return s.KeepDataDisks.ValueBool()
+	}
+	switch text := orVariable(types.StringNull(), "NOVACRON_KEEP_DATA_DISKS"); strings.ToLower(text) {
+	case "true", "yes", "on", "1":
+		return true
+	case "false", "no", "off", "0", "":
+	default:
+		diagnostics.AddError("Invalid NOVACRON_KEEP_DATA_DISKS", fmt.Sprintf("%q is neither true nor false.", text))
+	}
+	return false
 }
 
 func orVariable(value types.String, variable string) string {

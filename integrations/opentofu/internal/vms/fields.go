@@ -41,6 +41,8 @@ var (
 		{name: "force_stop", kind: flag, standard: false, description: "Whether a stop or restart powers off a guest that has not shut down in time. Destroying always does. Default: false."},
 		{name: "wait_for_address", kind: flag, standard: false, description: "Whether an apply waits until a running VM has an IP address. Default: false."},
 		{name: "address_timeout", kind: duration, standard: int64(300), description: "How long to wait for the address. Default: 5m."},
+		{name: "rebuild", kind: flag, standard: false, description: "Whether a change of image, ssh_keys or user_data rebuilds the VM instead of replacing it. It keeps its id, addresses and data disks; its root disk goes to the trash, and a running guest is stopped for that. Default: false."},
+		{name: "discard_disks", kind: setOf(diskName, 64), standard: none, description: "The data disks that this VM may lose although the provider has keep_data_disks. To destroy the VM, apply this first."},
 	}
 
 	// origins are what a VM is made from.
@@ -80,7 +82,7 @@ var (
 	vmFields = slices.Concat(stored, origins, runtime, options)
 
 	diskFields = []field{
-		{name: "name", kind: matching(`^[A-Za-z0-9][A-Za-z0-9-]{0,19}$`).meaning(caseless), required: true, description: "The disk's name, which the guest sees as its serial number. The disk root holds the image."},
+		{name: "name", kind: diskName, required: true, description: "The disk's name, which the guest sees as its serial number. The disk root holds the image."},
 		{name: "size", api: "size_bytes", kind: diskSize, description: "Such as 20G; it can only grow. Omitted for the disk root: the image's size."},
 		{name: "pool", api: "pool", kind: poolName, description: "Storage pool. Omitted: the VM's pool."},
 		{name: "bus", api: "bus", kind: choice(diskBuses...), description: "virtio, sata or scsi. Omitted: that of the first disk; an existing disk keeps it."},

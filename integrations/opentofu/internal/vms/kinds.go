@@ -181,6 +181,7 @@ var (
 	vmName      = matching(fullNamePattern).meaning(sameName(spelling.InProject))
 	networkName = matching(fullNamePattern).meaning(sameName(spelling.Shared))
 	plainName   = matching(`^\S+$`).meaning(caseless)
+	diskName    = matching(`^[A-Za-z0-9][A-Za-z0-9-]{0,19}$`).meaning(caseless)
 	poolName    = matching(`^[A-Za-z0-9._-]+$`).meaning(caseless)
 )
 

@@ -76,6 +76,12 @@ func planVM(config, state object, memo *memo) object {
 	project := as[string](state["project"])
 	plan := planFields(vmFields, project, config, state, vmDefaults(config, state))
 	plan["timeouts"] = config["timeouts"]
+	for _, f := range options {
+		// The state of release 290191266 lacks the later options, which is no reason for an update.
+		if state != nil && state[f.name] == nil && config[f.name] == nil {
+			plan[f.name] = nil
+		}
+	}
 	if state["initial_node"] != nil {
 		plan["initial_node"] = state["initial_node"]
 	}
