@@ -72,9 +72,8 @@ def point_elsewhere(
         project = project_of(vm.name)
         # Else the record has only outlasted its VM, or the call has named another node.
         if not scope.may_use(project) or (SEPARATOR in typed and project_of(typed) != project):
-            error.elsewhere = {"kind": "project"} | (
-                {"project": project} if may_see(project) else {}
-            )
+            if may_see(project):  # To all others, it must look like a VM that never was.
+                error.elsewhere = {"kind": "project", "project": project}
             return
     names = [full_name(ProjectScope.of(caller.principal).current, typed)]
     primary = cluster.view(PRIMARIES).get(id)
@@ -89,8 +88,6 @@ def point_elsewhere(
             was_here = (record := cluster.view(PRIMARIES).get(other.id)) and record.former
             error.elsewhere = {"kind": "site" if was_here else "copy", "site": other.site}
             error.why = error.why or f"site {other.site} runs it"
-        elif other.id == id:
-            error.elsewhere = {"kind": "project"}
 
 
 def _may_see(caller: Caller) -> Callable[[str], bool]:
