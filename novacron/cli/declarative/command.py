@@ -22,6 +22,8 @@ from novacron.cli.declarative.renamed_vms import check_former_names
 from novacron.cli.declarative.rollout import Rollout
 from novacron.cli.declarative.schedules import plan_schedules
 from novacron.cli.declarative.site import Site, read_site
+from novacron.cli.declarative.unplanned import UnplannedChecks
+from novacron.cli.declarative.unplanned_quota import QuotaCheck
 from novacron.cli.declarative.vm_plan import plan_vms, shrink_first
 from novacron.cli.dry_runs import show_before_question
 from novacron.cli.losses import losses_of
@@ -53,7 +55,7 @@ def apply_file(args: argparse.Namespace) -> int:
         cluster = Cluster(runner)
         # A project's lists may name what it does not see yet.
         cluster.enter(choose_project(args, site, cluster), reads_all=bool(site.projects))
-        plan, nodes = _plan(site, cluster, args.recreate or ())
+        plan, nodes, quota = _plan(site, cluster, args.recreate or ())
         changes = [*plan.changes]
         for change in changes:
             say(change.as_text())
@@ -65,6 +67,8 @@ def apply_file(args: argparse.Namespace) -> int:
         due = [one for one in changes if one.action != "none"]
         _check_role(site, cluster, due)
         nodes.raise_over_quota()
+        if any(one.kind == "VM" for one in nodes.unchecked.values()):
+            quota.check()
         if not (args.dry_run or args.yes):
             _confirm(args, site, cluster.project, due)
         rollout = Rollout(site, cluster)
@@ -91,7 +95,9 @@ def apply_file(args: argparse.Namespace) -> int:
     return 0
 
 
-def _plan(site: Site, cluster: Cluster, recreated: Sequence[str]) -> tuple[Plan, NodePlans]:
+def _plan(
+    site: Site, cluster: Cluster, recreated: Sequence[str]
+) -> tuple[Plan, NodePlans, QuotaCheck]:
     """Raises ArgumentError with all that is wrong in the file."""
     shorten_names(site, cluster)
     earlier = check_former_names(site, cluster, recreated)
@@ -126,7 +132,9 @@ def _plan(site: Site, cluster: Cluster, recreated: Sequence[str]) -> tuple[Plan,
     if not _closed(cluster, plan.changes):
         nodes.plan_steps(plan)
     site.raise_problems()
-    return plan, nodes
+    UnplannedChecks(site, cluster, networks).check(nodes.unchecked.values())
+    site.raise_problems()
+    return plan, nodes, QuotaCheck(site, cluster, plan.changes, pruning.vms)
 
 
 def _closed(cluster: Cluster, changes: Sequence[Change]) -> list[Change]:

@@ -49,6 +49,8 @@ class NodePlans:
         self._refused: set[int] = set()
         """The ids of the changes whose further steps would only be refused as a consequence."""
         self._is_partial = False
+        self.unchecked: dict[int, Change] = {}
+        """The changes with a step whose plan is incomplete, by their ids."""
         self.unknown: dict[str, None] = {}
         """What the nodes could not check, in order."""
 
@@ -162,6 +164,8 @@ class NodePlans:
             return
         if plan["refusal"]:
             self._refused.add(id(change))
+        elif plan["unknown"]:
+            self.unchecked[id(change)] = change
         plan = plan if change.kind == "network" else _without_outage(plan)
         self.unknown |= dict.fromkeys(plan["unknown"])
         # The other site has judged a protection already.

@@ -85,11 +85,27 @@ def an_older_node_applies_the_file_without_a_plan(cluster):
     assert "- VM db\n    disks to the trash: root\n" in shown
 
 
+def without_a_plan_a_mistake_still_comes_before_the_pruning(cluster):
+    cluster.ask("projects/default", "PATCH", vms=2)
+    lan = {"networks": {"lan": {"bridge": "br9"}}}
+    with patch.object(NodeClient, "plan_steps", side_effect=CannotPlanError("no", why="too old")):
+        for file, why in (
+            (site(a={}, b={}, c={}), "quota of 2 VMs"),
+            (site(a={"nics": [{"network": "user", "trunk": 10}]}), "trunk needs a lan"),
+            (site(a={"firewall": {"inbound": "deny"}}), "needs a NIC on a guest network"),
+            (site(a={"append": "quiet"}), "append needs a kernel"),
+            (site(a={"image": "misspelt"}), "misspelt"),
+            (site(a={}) | lan, "bridge br9 does not exist"),
+        ):
+            error = cluster.attempt(file, *PRUNE).error
+            assert "nothing was changed" in error.what
+            assert why in error.why
+    assert cluster.names("vms") == ["db", "web"]
+
+
 def nodes_that_cannot_plan_are_not_asked_for_every_step(cluster):
     error = NodeBusyError("no quorum")
-    with (
-        patch.object(NodeClient, "plan_steps", side_effect=error) as plan,
-    ):
+    with patch.object(NodeClient, "plan_steps", side_effect=error) as plan:
         shown = cluster.apply(site(db={"cpus": 2}, web={"cpus": 2}), "--dry-run")
     assert plan.call_count == 1
     assert "unknown: no quorum\n" in shown
@@ -104,6 +120,7 @@ async def test_the_nodes_plan_a_file(tmp_path):
         a_nic_in_a_new_network_is_refused_at_its_line(cluster)
         what_a_node_lacks_stops_no_other_step(cluster)
         nodes_that_cannot_plan_are_not_asked_for_every_step(cluster)
+        without_a_plan_a_mistake_still_comes_before_the_pruning(cluster)
         an_older_node_applies_the_file_without_a_plan(cluster)
 
     async with real_cluster(tmp_path) as cluster:
