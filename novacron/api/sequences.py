@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import secrets
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qsl, unquote
@@ -33,7 +34,12 @@ from novacron.security.access.policy import decide
 from novacron.security.access.scope import ProjectScope
 from novacron.tasks.references import unknown_error
 from novacron.units import MIB
-from novacron.vm.errors import ProjectQuotaError, VmCapacityError, VmConflictError
+from novacron.vm.errors import (
+    ProjectQuotaError,
+    VmCapacityError,
+    VmConflictError,
+    VmUnavailableError,
+)
 from novacron.vm.storage.images.names import stored_name
 
 if TYPE_CHECKING:
@@ -43,10 +49,13 @@ if TYPE_CHECKING:
 
 MAX_SEQUENCES: Final = 64
 MAX_KEPT_STEPS: Final = 20_000
-"""Of all sequences, since each step may keep the spec of a VM. The least recently used ends."""
+"""Of all sequences, since each step may keep the spec of a VM."""
+STEP_BYTES: Final = 4096
+"""A larger step, as one with much user data, counts as several."""
 IDLE_SECONDS: Final = 900.0
 CALL_SECONDS: Final = hang_timeout(10.0)
 """No further step is begun after this, so that the call ends within the request's time limit."""
+_FREEING_DISK_QUOTA: Final = ("image.delete", "cluster.image.delete", "plan.trash.purge")
 _NAMING_VMS: Final = ("after", "near", "away_from", "rules", "vms")
 _NAMING_IMAGES: Final = ("image", "iso", "extra_isos", "kernel", "initrd", "images")
 
@@ -65,6 +74,8 @@ class _Sequence:
         self.unjudged: set[str] = set()
         """The VMs of which a step has left the result unknown, as that step named them."""
         self.has_deletions = False
+        self.frees_disk_quota = False
+        """Whether a step deletes an image or purges the trash, which the sums do not follow."""
         self.frees_host_addresses = False
         """Whether a step removes subnets or outside addresses, which the hosts still have."""
         self.is_settled = False
@@ -105,22 +116,24 @@ class Sequences(Group):
             for step in request.steps:
                 if plans and trio.current_time() - began > CALL_SECONDS:
                     break
-                sequence.step_count += 1
+                sequence.step_count += 1 + len(json.dumps(step.body)) // STEP_BYTES
                 plans.append(await self._plan_step(sequence, caller, step))
                 await trio.lowlevel.checkpoint()
         return {"sequence": id, "plans": plans}
 
     def _take(self, caller: Caller, id: str | None) -> tuple[str, _Sequence]:
         now, owner = trio.current_time(), (caller.principal.kind, caller.principal.name)
-        kept = sum(one.step_count for one in self._by_id.values())
-        for key, one in [*self._by_id.items()]:
-            is_full = kept > MAX_KEPT_STEPS or (id is None and len(self._by_id) >= MAX_SEQUENCES)
-            if is_full or now - one.used_at > IDLE_SECONDS:
-                kept -= self._by_id.pop(key).step_count
+        self._by_id = {
+            key: one for key, one in self._by_id.items() if now - one.used_at <= IDLE_SECONDS
+        }
         if id is None:
             id = secrets.token_hex(16)
             self._by_id[id] = _Sequence(owner)
-        elif id not in self._by_id or self._by_id[id].owner != owner:
+        while len(self._by_id) > MAX_SEQUENCES:
+            self._end_one(lambda one: 1)
+        while sum(one.step_count for one in self._by_id.values()) > MAX_KEPT_STEPS:
+            self._end_one(lambda one: one.step_count)
+        if id not in self._by_id or self._by_id[id].owner != owner:
             raise VmConflictError(
                 "cannot continue this sequence of dry runs",
                 why="it has expired, or was begun on another node or by another caller",
@@ -130,6 +143,13 @@ class Sequences(Group):
         sequence.used_at = now
         return id, sequence
 
+    def _end_one(self, weigh: Callable[[_Sequence], int]) -> None:
+        """End the least recently used sequence of whoever has the most, so none crowds out others."""
+        shares: Counter[tuple[str, str]] = Counter()
+        for one in self._by_id.values():
+            shares[one.owner] += weigh(one)
+        del self._by_id[max(self._by_id, key=lambda id: shares[self._by_id[id].owner])]
+
     async def _plan_step(self, sequence: _Sequence, caller: Caller, step: Step) -> responses.Plan:
         try:
             call = self._authorize(caller, step)
@@ -137,7 +157,10 @@ class Sequences(Group):
                 name = step.body.get("name") or stored_name(str(step.body.get("url", "")))
                 sequence.images.add(call.full(name))
                 return unknown_plan("an image is checked only when it is imported")
+            sequence.frees_disk_quota |= call.operation.name in _FREEING_DISK_QUOTA
             if call.operation.answer != "Plan":
+                if call.operation.name.startswith("vm.") and "name" in step.body:
+                    sequence.unjudged.add(call.full(step.body["name"]))  # Such as a clone.
                 return unknown_plan(f"{call.operation.name} has no dry run")
             return await self._judge(sequence, caller, call)
         except NovaCronError as exc:
@@ -192,7 +215,7 @@ class Sequences(Group):
         self, sequence: _Sequence, outer: Caller, call: _Call, body: Mapping[str, Any]
     ) -> responses.Plan:
         """Return the plan of the step with this *body*, and take it as made unless it is refused."""
-        in_path, node, vm = call.in_path, call.node, _subject(sequence.claims, call)
+        in_path, node, vm = call.in_path, call.node, _subject(sequence, call)
         if vm is not None:
             in_path = {**in_path, "vm": in_project(project_of(vm.spec.name), vm.spec.id)}
             node = "" if self._orchestration.context.is_standalone else vm.node
@@ -226,23 +249,33 @@ class Sequences(Group):
         )
         sequence.has_deletions |= call.step.method == "DELETE"
         is_of_vm = call.operation.name.startswith("plan.vm.")
-        if is_of_vm and plan["unknown"] and not (trial.outcome and trial.outcome.vms):
+        vms = trial.outcome.vms if trial.outcome else []
+        if is_of_vm and plan["unknown"] and not vms:
             sequence.unjudged.add(call.full(call.in_path.get("vm") or body.get("name")))
+        if call.operation.name == "plan.vm.replace" and all(one.before for one in vms):
+            sequence.unjudged.add(call.full(body.get("name")))  # At most the deletion is known.
         return plan
 
 
-def _subject(claims: Claims, call: _Call) -> AssumedVm | None:
+def _subject(sequence: _Sequence, call: _Call) -> AssumedVm | None:
     """Return the step's VM if an earlier step has made or changed it. Raises if one deletes it."""
     if (reference := call.in_path.get("vm")) is None:
         return None
-    vm = claims.find(call.full(reference))
-    if vm is None and claims.is_gone(call.full(reference)):
+    vm = sequence.claims.find(name := call.full(reference))
+    if vm is None and sequence.claims.is_gone(name):
+        if name in sequence.unjudged:
+            raise VmUnavailableError(f"an earlier step that creates {reference} was not checked")
         raise unknown_error("VM", reference, "novacron vm list")
     return vm
 
 
 def _is_in_doubt(sequence: _Sequence, call: _Call, code: str, *, has_result: bool) -> bool:
     """Return whether an earlier step, of which too little is known, may prevent the refusal."""
+    needs_free = call.step.method != "DELETE" or call.operation.name == "plan.network.delete"
+    if code == VmConflictError.code and needs_free and sequence.unjudged:
+        return True  # As on an older node, a VM may have left its name, network, address or port.
+    if code == ProjectQuotaError.code and sequence.frees_disk_quota:
+        return True
     if call.operation.name in ("plan.network.create", "plan.network.edit"):
         return sequence.frees_host_addresses and has_result
     if call.operation.name == "plan.project.delete":

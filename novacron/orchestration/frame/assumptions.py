@@ -50,6 +50,8 @@ class Assumptions(BaseModel):
 
     What those VMs keep is defended by the node that has the sequence.
     """
+    halted: set[str] = Field(default_factory=set)
+    """The ids of the VMs whose guests end, and so no longer count with more than their settings."""
     quota: dict[str, tuple[int, int, int, int]] = Field(default_factory=dict)
     """By how much each project's VMs, vCPUs, memory and disks grow or shrink."""
     room: dict[str, tuple[int, int]] = Field(default_factory=dict)

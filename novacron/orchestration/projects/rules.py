@@ -204,8 +204,11 @@ class ProjectAdmission:
         check_needs(name, project, needs, claim.what)
         if claim.limits(project.quota):
             held = self._cluster.view(RESERVATIONS).get(name)
+            if (taken := assumed()) and held is not None:
+                kept = {key: one for key, one in held.held.items() if key not in taken.halted}
+                held = held.model_copy(update={"held": kept})
             used, own = self._usage.with_share(name, claim.key, held)
-            if taken := assumed():
+            if taken:
                 used = Use(*map(add, used, taken.quota.get(name, NOTHING)))
                 if (vm := taken.vm_with(claim.key)) and project_of(vm.name) == name:
                     own = use_of(vm)

@@ -5,13 +5,16 @@ from __future__ import annotations
 import pytest
 
 from novacron.api import sequences
+from novacron.api.operations.plans.vms import Changes
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.frame.peers import UnknownRequestError
 from novacron.orchestration.networks import survey
 from novacron.orchestration.projects import rules
+from novacron.orchestration.scheduler.creation import VmCreation
 from novacron.units import MIB
 from tests.api.nodes import Node, Pair
 from tests.api.projects.teams import token
-from tests.api.vm_layer import Vm, done
+from tests.api.vm_layer import Vm, add_disk_with_data, create_vm, done
 
 SMALL = {"memory_bytes": 64 * MIB, "disk_bytes": MIB, "start": False}
 BACK = {"name": "back", "subnets": ["10.20.0.0/24"]}
@@ -189,8 +192,11 @@ async def test_a_member_has_only_the_rights_of_each_step(node: Node, web: Vm) ->
 
     async with node.client(member) as client:
         found = [(await client.get(f"/vms/{one}")).json() for one in (id, id[:8], "shop_db", "no")]
-    assert [one.get("elsewhere") for one in found] == [{"kind": "project"}, None, None, None]
+    assert [one.get("elsewhere") for one in found] == [None] * 4
     assert "shop" not in str(found[0])
+    async with node.client() as client:
+        moved = (await client.get(f"/vms/shop_{web['id']}")).json()
+    assert moved["elsewhere"] == {"kind": "project", "project": "default"}
 
 
 async def test_new_vms_share_the_addresses_of_a_subnet(node: Node) -> None:
@@ -199,3 +205,134 @@ async def test_new_vms_share_the_addresses_of_a_subnet(node: Node) -> None:
     *fit, sixth, _, again = await refusals(node, network, *vms, step("DELETE /vms/vm0"), vms[-1])
     assert [*fit, again] == [""] * 7
     assert "no free address" in sixth
+
+
+def replace(vm: str, **fields) -> dict:
+    return step(f"POST /vms/{vm}/replacement", **{"name": vm, **SMALL, **fields})
+
+
+async def test_a_replacement_keeps_the_old_disks_in_the_quota(node: Node) -> None:
+    await create_vm(node, disk_bytes=2 * MIB)
+    quota, image, user_data, too_large, replaced, name, disk, again, destroyed = await refusals(
+        node,
+        step("PATCH /projects/default", vms=1, disk_bytes=4 * MIB),
+        replace("web", image="misspelt"),
+        replace("web", user_data="#cloud-config\nusers: ["),
+        replace("web", trash=True, disk_bytes=3 * MIB),
+        replace("web", trash=True, disk_bytes=2 * MIB),
+        create("web"),
+        step("POST /vms/web/disks", name="data", size_bytes=MIB),
+        replace("web", trash=True),
+        replace("web", disk_bytes=2 * MIB),
+    )
+    assert [quota, replaced, destroyed] == [""] * 3
+    assert "misspelt" in image
+    assert user_data.startswith("vm.invalid")
+    assert "2 MiB in use, 3 MiB more requested" in too_large
+    assert name != ""
+    for refusal in (disk, again):
+        assert "4 MiB in use, 1 MiB more requested" in refusal
+
+
+async def test_a_disk_frees_quota_unless_the_trash_keeps_it(node: Node, web: Vm) -> None:
+    await add_disk_with_data(node, "data")
+    async with node.client() as client:
+        blank = {"name": "blank", "size_bytes": MIB}
+        await done(node, await client.post("/vms/web/disks", json=blank))
+    used = sum(one["size_bytes"] for one in (await node.get("/vms/web"))["disks"])
+    *passed, second = await refusals(
+        node,
+        step("PATCH /projects/default", disk_bytes=used),
+        step("DELETE /vms/web/disks/data"),
+        step("DELETE /vms/web/disks/blank"),
+        create("first"),
+        create("second"),
+    )
+    assert passed == [""] * 4
+    assert second.startswith("project.quota")
+
+
+async def create_in_network(node: Node, *names: str) -> None:
+    async with node.client() as client:
+        assert (await client.post("/networks", json=BACK)).is_success
+    for number, name in enumerate(names, 5):
+        await create_vm(node, name, nics=nic(f"10.20.0.{number}"))
+
+
+async def test_a_network_can_go_after_the_last_of_its_vms(node: Node) -> None:
+    await create_in_network(node, "a", "b")
+    network = step("DELETE /networks/back")
+    first, early, second, deleted, joined = await refusals(
+        node,
+        step("DELETE /vms/a?trash=true"),
+        network,
+        step("DELETE /vms/b"),
+        network,
+        create("c", nics=[{"network": "back"}]),
+    )
+    assert [first, second, deleted] == [""] * 3
+    assert early.endswith("in use by b")
+    assert "back" in joined
+
+
+async def test_what_an_unplanned_step_may_free_is_not_refused(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def too_old(*arguments):
+        raise UnknownRequestError("its node runs an older release")
+
+    await create_in_network(node, "a")
+    monkeypatch.setattr(Changes, "vm_delete", too_old)
+    deletion = step("DELETE /vms/a")
+    for later in (create("a"), create("b", nics=nic("10.20.0.5")), step("DELETE /networks/back")):
+        assert await refusals(node, later) != [""]
+        plan = (await post(node, deletion, later)).json()["plans"][1]
+        assert (plan["refusal"], "may be refused" in plan["unknown"][0]) == (None, True)
+
+
+async def test_a_vm_whose_creation_was_not_checked_is_not_missing(
+    node: Node, web: Vm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def unavailable(*arguments, **options):
+        raise UnknownRequestError("its node runs an older release")
+
+    monkeypatch.setattr(VmCreation, "preview_replacement", unavailable)
+    steps = (
+        step("POST /vms/web/clone", name="twin"),
+        step("PATCH /vms/twin", cpus=1),
+        replace("web"),
+        step("PATCH /vms/web", cpus=1),
+    )
+    plans = (await post(node, *steps)).json()["plans"]
+    assert [(one["refusal"], bool(one["unknown"])) for one in plans] == [(None, True)] * 4
+
+
+async def test_a_vm_starts_with_the_devices_of_earlier_steps(node: Node, web: Vm) -> None:
+    steps = (
+        step("POST /networks", **BACK),
+        step("POST /vms/web/disks", name="data", size_bytes=MIB),
+        step("PATCH /vms/web/disks/data/limits", limit_iops=100),
+        step("POST /vms/web/nics", network="back"),
+        step("PATCH /vms/web/firewall", inbound="deny"),
+        step("PATCH /vms/web", boot_order=["data", "net1"]),
+        step("POST /vms/web/start"),
+        create("app", start=True),
+        step("POST /vms/app/stop"),
+        step("POST /vms/app/start"),
+    )
+    assert await refusals(node, *steps) == [""] * len(steps)
+
+
+async def test_a_caller_crowds_out_only_its_own_sequences(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sequences, "MAX_SEQUENCES", 3)
+    monkeypatch.setattr(sequences, "MAX_KEPT_STEPS", 4)
+    member = await token(node, "default")
+    id = (await post(node, create("a"))).json()["sequence"]
+    own = [(await post(node, secret=member)).json()["sequence"] for _ in range(4)]
+    large = step("POST /images", name="x" * 5 * sequences.STEP_BYTES)
+    assert (await post(node, sequence=own[0], secret=member)).status_code == 409
+    assert (await post(node, large, sequence=own[-1], secret=member)).status_code == 200
+    assert (await post(node, sequence=own[-1], secret=member)).status_code == 409
+    assert (await post(node, sequence=id)).status_code == 200

@@ -30,10 +30,17 @@ def grow_by_files(cluster):
     assert "(without a restart: memory)" in shown
     assert "(from the next restart: cpus, max_memory)" in shown
     for error in (CannotPlanError("too old"), NodeBusyError("its node is silent")):
-        with patch.object(NodeClient, "plan", side_effect=error):
+        with patch.object(NodeClient, "plan_steps", side_effect=error):
             shown = cluster.apply(site(cpus=3), "--dry-run")
         assert "(may wait for the next restart: cpus)" in shown
     assert "below the VM's memory" in cluster.attempt(site(max_memory="128M"), "--dry-run").shown
+
+    # The guest counts with both vCPUs until it stops.
+    cluster.ask("projects/default", "PATCH", cpus=2)
+    cluster.ask("vms/db", "PATCH", cpus=1)
+    other = {"state": "stopped", "cpus": 1, "memory": "64M", "disks": {"root": {"size": "1M"}}}
+    assert "quota" in cluster.attempt({"vms": {"other": other}}, "--dry-run").error.why
+    cluster.apply({"vms": {"db": {"state": "stopped"}, "other": other}}, "--dry-run")
 
 
 @pytest.mark.slow

@@ -117,7 +117,8 @@ class Claims:
             return None, AssumedVm(spec, outcome.node, spec.wanted == "running", use_of(spec))
         runs = before.runs if spec.wanted == before.spec.wanted else spec.wanted == "running"
         runs = runs and not outcome.stops
-        grown = use_of(spec).beyond(use_of(before.spec)).disk_bytes
+        grown = use_of(spec).disk_bytes - use_of(before.spec).disk_bytes
+        grown = max(grown, 0) if outcome.to_trash else grown
         use = use_of(spec)._replace(disk_bytes=before.use.disk_bytes + grown)
         return before, AssumedVm(
             spec, outcome.node, runs, use.at_least(before.use) if runs and before.runs else use
@@ -151,6 +152,8 @@ class Claims:
                 self._first_room[id] = before.node, before.room
             trashed = Use(disk_bytes=before.use.disk_bytes) if outcome.to_trash else NOTHING
             self._count(before, before.use if after else before.use.beyond(trashed), -1)
+            if before.runs and not (after and after.runs):
+                self._sums.halted.add(id)
             self.vms.pop(id, None)
             self._ids.pop(before.spec.name.lower(), None)
             self._gone.add(before.spec.name.lower())
