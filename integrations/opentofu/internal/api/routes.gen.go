@@ -291,6 +291,15 @@ type NetworkReadParams struct {
 	Network string `json:"-" path:"network"`
 }
 
+var OpPlanSequence = Route[PlanSequenceParams, SequencePlans]{
+	Name: "plan.sequence", Method: "POST", Path: "/plans", HasBody: true,
+}
+
+type PlanSequenceParams struct {
+	Steps    []Step  `json:"steps"`
+	Sequence *string `json:"sequence,omitzero"`
+}
+
 var OpProjectCreate = Route[ProjectCreateParams, Project]{
 	Name: "project.create", Method: "POST", Path: "/projects", HasBody: true,
 }

@@ -907,6 +907,11 @@ type SentCopy struct {
 	FailedAt             *float64 `json:"failed_at"`
 }
 
+type SequencePlans struct {
+	Sequence string `json:"sequence"`
+	Plans    []Plan `json:"plans"`
+}
+
 type SettlementResult struct {
 	Warning        *string        `json:"warning,omitzero"`
 	Trash          []TrashSummary `json:"trash,omitzero"`
@@ -1069,6 +1074,13 @@ type SourceVmOutcome struct {
 	NotCarriedOver []string `json:"not_carried_over"`
 	Warnings       []string `json:"warnings"`
 	ExpiresAt      *float64 `json:"expires_at"`
+}
+
+type Step struct {
+	Method  string          `json:"method"`
+	Path    string          `json:"path"`
+	Body    json.RawMessage `json:"body,omitzero"`
+	Project *string         `json:"project,omitzero"`
 }
 
 type StorageUse struct {

@@ -38,7 +38,9 @@ type request struct {
 	lastingCode             string
 }
 
-func (r *request) changes() bool { return r.method != http.MethodGet }
+func (r *request) changes() bool { return r.method != http.MethodGet && !r.isDryRun() }
+
+func (r *request) isDryRun() bool { return strings.HasPrefix(r.operation, "plan.") }
 
 // Option adjusts one call.
 type Option func(*request)
@@ -218,6 +220,16 @@ func encodeBody(params any, nulls []string) ([]byte, error) {
 
 // fetch sends the request, and decodes the response into each of the results.
 func (c *Client) fetch(ctx context.Context, r *request, results ...any) error {
+	if r.changes() {
+		c.hasChanged.Store(true)
+	}
+	if !r.isDryRun() {
+		c.calls.Add(1)
+		defer func() {
+			c.lastCall.Store(new(time.Now()))
+			c.calls.Add(-1)
+		}()
+	}
 	response, failure := c.send(ctx, r)
 	if failure != nil {
 		return failure

@@ -64,6 +64,11 @@ type Client struct {
 	// reachable says that a node has responded, and that no call has given up on all since.
 	// Without it a wrong address would take the whole patience to report, once for each resource.
 	reachable atomic.Bool
+	// hasChanged says that a change has been sent.
+	hasChanged atomic.Bool
+	// calls are under way, and lastCall has ended last. Dry runs do not count.
+	calls    atomic.Int32
+	lastCall atomic.Pointer[time.Time]
 }
 
 // New returns a client, which has not connected yet.

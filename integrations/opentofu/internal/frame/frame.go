@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
 
 	"novacron.internal/provider/internal/client"
+	"novacron.internal/provider/internal/plans"
 )
 
 // Area is what one package adds to the provider.
@@ -29,10 +30,22 @@ type Session struct {
 	KeepsDataDisks atomic.Bool
 
 	client atomic.Pointer[client.Client]
+	run    atomic.Pointer[plans.Run]
 }
 
 // Connect is called by the provider, with nil while its configuration is unknown.
-func (s *Session) Connect(c *client.Client) { s.client.Store(c) }
+func (s *Session) Connect(c *client.Client) {
+	s.client.Store(c)
+	s.run.Store(plans.NewRun(c))
+}
+
+// Plans returns what asks the node for its plans. Without a client it answers nothing.
+func (s *Session) Plans() *plans.Run {
+	if run := s.run.Load(); run != nil {
+		return run
+	}
+	return plans.NewRun(nil)
+}
 
 // ClientIfKnown is for plans, which must do without the cluster if this is nil.
 func (s *Session) ClientIfKnown() *client.Client { return s.client.Load() }
