@@ -539,6 +539,7 @@ class TypedResult(TypedDict, total=False):
     vm_migrate: MigrationResult
     vm_nic_add: NicResult
     vm_nic_remove: NicResult
+    vm_rebuild: VmResult
     vm_recover: RecoveryResult
     vm_restart: VmResult
     vm_restore: SnapshotRestoreResult

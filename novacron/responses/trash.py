@@ -6,7 +6,14 @@ from novacron.responses.missing_nodes import MissingNodes
 
 TrashKind = Literal["state", "disk", "firmware", "vm", "files"]
 TrashReason = Literal[
-    "restore", "rollback", "disk-remove", "fail-over", "orphan", "firmware-change", "delete"
+    "restore",
+    "rollback",
+    "disk-remove",
+    "fail-over",
+    "orphan",
+    "firmware-change",
+    "delete",
+    "rebuild",
 ]
 
 

@@ -18,6 +18,7 @@ from novacron.vm.versions import (
     FIRST_SPEC_VERSION,
     GROWTH_SPEC_VERSION,
     PROJECTS_SPEC_VERSION,
+    REBUILD_SPEC_VERSION,
     SPEC_VERSION,
     Since,
     required_version,
@@ -140,6 +141,9 @@ class Disk(Stored):
         Since(8, _IMPORT, when=lambda disk: not _is_from_backup(disk)),
     ] = None
     """What has the blocks that :attr:`file` still lacks: a backup, or a disk at a source."""
+    build: Annotated[str, Since(REBUILD_SPEC_VERSION, "a rebuilt root disk"), OMITTED_IF_EMPTY] = ""
+    """What a rebuild has added to the cloud-init instance id. It belongs to the disk, so that an
+    earlier root disk that returns is not provisioned again."""
 
     def has_limits(self) -> bool:
         return bool(self.limit_iops or self.limit_bytes_per_second)
@@ -312,6 +316,9 @@ class Hardware(Stored, HardwareSettings):
             self.model_copy(update={"plugged_cpus": 0, "dimms": ()}) if self.has_plugged else self
         )
 
+    def root_disk(self) -> Disk | None:
+        return next((one for one in self.disks if (one.kind, one.name) == ("disk", "root")), None)
+
     def published_ports(self) -> list[Publish]:
         """Return the ports that QEMU forwards from this host, which are those of user NICs."""
         return [port for nic in self.nics if nic.kind == "user" for port in nic.publish]
@@ -328,6 +335,15 @@ class Displaced(Stored):
     """state: all disks of the VM. disk: one removed disk; or see ``holds_only_firmware``."""
     expires_at: float
     """Seconds since the epoch, by the clock of the node that displaced it."""
+
+
+class Provisioning(Stored):
+    """The image and the cloud-init data that a root disk was set up with."""
+
+    image: str | None
+    ssh_keys: tuple[str, ...]
+    user_data: str
+    has_seed: bool
 
 
 class Snapshot(Stored):
@@ -356,6 +372,8 @@ class Snapshot(Stored):
     """An older node keeps an entry of the trash as an ordinary snapshot."""
     thick_bytes: Annotated[int, Since(8, "a snapshot of full size"), OMITTED_IF_EMPTY] = 0
     """The size of its disks in pools without thin overlays, which counts against a quota."""
+    provisioning: Annotated[Provisioning | None, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = None
+    """Only in the trash entry of a root disk. An older node keeps that as a removed disk."""
 
     def holds_only_firmware(self) -> bool:
         """Return whether this is the trash entry of a change of firmware.
@@ -554,6 +572,19 @@ class Vm(VmSpec):
         Save it in the same write as the disks of that time, so that no crash parts the two.
         """
         return self.model_copy(update={"generation_id": new_id() if self.vmgenid else ""})
+
+    def provisioning(self) -> Provisioning:
+        return Provisioning(
+            image=self.image,
+            ssh_keys=self.ssh_keys,
+            user_data=self.user_data,
+            has_seed=any(disk.kind == "seed" for disk in self.disks),
+        )
+
+    def with_provisioning(self, provisioning: Provisioning) -> Self:
+        """Return the VM with that image name and cloud-init data. Its disks stay as they are."""
+        names = ("image", "ssh_keys", "user_data")
+        return self.model_copy(update={name: getattr(provisioning, name) for name in names})
 
     def with_name(self, name: str) -> Self:
         """Return the VM after a rename. Another project's apply file may have the name of its own."""

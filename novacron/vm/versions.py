@@ -25,6 +25,7 @@ MEMBER_TOKENS_SPEC_VERSION: Final = 8  # every release that states it knows the 
 BALANCING_SPEC_VERSION: Final = 9  # of the releases that store a VM's exemption
 GROWTH_SPEC_VERSION: Final = 9  # of the maxima, and of what was hot-plugged within them
 FENCE_SPEC_VERSION: Final = 10  # of the releases that wait for the fence of a shared directory
+REBUILD_SPEC_VERSION: Final = 10  # of the releases that know the instance id of a rebuilt VM
 HEIRS_SPEC_VERSION: Final = 10  # of the releases whose VMs follow a peer that was restored
 
 

@@ -20,7 +20,7 @@ KINDS = """
     vm.clean_up vm.clone vm.create vm.delete vm.disk.add vm.disk.limit vm.disk.move vm.disk.remove
     vm.disk.resize vm.export vm.export.cleanup vm.export.prepare vm.fetch vm.firmware.change
     vm.forget vm.grow vm.import vm.import.foreign vm.merge vm.migrate vm.nic.add vm.nic.remove
-    vm.recover vm.restart vm.restore vm.settle vm.snapshot vm.snapshot.delete vm.start vm.stop
+    vm.rebuild vm.recover vm.restart vm.restore vm.settle vm.snapshot vm.snapshot.delete vm.start vm.stop
     vm.of_a_later_release node.of_a_later_release other.of_a_later_release
 """.split()  # noqa: SIM905 - a list would take a line for each
 
@@ -50,7 +50,7 @@ PINNED = {
         source.cancel source.take vm.adopt vm.arrive vm.cdrom.change vm.clean_up vm.delete
         vm.disk.add vm.disk.limit vm.disk.move vm.disk.remove vm.disk.resize vm.export
         vm.export.cleanup vm.export.prepare vm.firmware.change vm.forget vm.grow vm.import
-        vm.merge vm.migrate vm.nic.add vm.nic.remove vm.recover vm.restart vm.restore vm.settle
+        vm.merge vm.migrate vm.nic.add vm.nic.remove vm.rebuild vm.recover vm.restart vm.restore vm.settle
         vm.snapshot vm.snapshot.delete vm.start vm.stop
     """,
     "has the id in machine.id": "vm.clone vm.create",
@@ -83,7 +83,7 @@ PINNED = {
         vm.cdrom.change vm.clean_up vm.clone vm.create vm.delete vm.disk.add vm.disk.limit
         vm.disk.move vm.disk.remove vm.disk.resize vm.export vm.export.cleanup vm.export.prepare
         vm.fetch vm.firmware.change vm.forget vm.grow vm.import vm.import.foreign vm.merge
-        vm.migrate vm.nic.add vm.nic.remove vm.recover vm.restart vm.restore vm.settle vm.snapshot
+        vm.migrate vm.nic.add vm.nic.remove vm.rebuild vm.recover vm.restart vm.restore vm.settle vm.snapshot
         vm.snapshot.delete vm.start vm.stop
     """,
     "is cancelled without a link": "vm.clone vm.disk.move vm.export vm.snapshot",
@@ -160,7 +160,7 @@ PINNED = {
         backup.verify cluster.rebalance cluster.scrub cluster.shutdown cluster.test ml.train
         node.drain node.undrain site.arrive site.promote site.step.install site.step.round
         site.step.stop site.step.test site.switch site.take site.test site.verify source.cancel
-        source.import source.take vm.arrive vm.cdrom.change vm.fetch vm.grow vm.settle
+        source.import source.take vm.arrive vm.cdrom.change vm.fetch vm.grow vm.rebuild vm.settle
     """,
     "yields to fail-over": """
         backup.cleanup backup.prepare site.cleanup site.prepare vm.clean_up vm.clone

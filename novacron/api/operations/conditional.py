@@ -51,7 +51,7 @@ _CHANGES: Final[dict[Kind, str]] = {
         vm.edit vm.delete vm.start vm.stop vm.restart vm.migrate vm.snapshot vm.restore
         vm.snapshot.delete vm.disk.add vm.disk.resize vm.disk.move vm.disk.limit vm.disk.remove
         vm.cdrom.change vm.firmware.change vm.nic.add vm.nic.edit vm.nic.remove vm.firewall.edit
-        vm.firewall.add vm.firewall.remove vm.firewall.rule.remove vm.revert""",
+        vm.firewall.add vm.firewall.remove vm.firewall.rule.remove vm.revert vm.rebuild""",
     "image": "image.delete cluster.image.delete",
     "network": "network.edit network.delete",
     "project": "project.edit project.rename project.delete",

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     )
     from novacron.orchestration.imports import requests as import_requests
     from novacron.orchestration.migration.requests import MigrateVm
-    from novacron.orchestration.storage.images.requests import ChangeCdrom
+    from novacron.orchestration.storage.images.requests import ChangeCdrom, RebuildVm
     from novacron.orchestration.storage.requests import (
         AddDisk,
         ChangeFirmware,
@@ -147,6 +147,17 @@ class VmOperations(Group):
     async def delete(self, caller: Caller, request: DeleteVm) -> responses.TaskStarted:
         """Delete a VM with its disks and snapshots. A running VM requires `force`."""
         return self._task_response(await (await self._use(Vms)).vms.delete(request, str(caller)))
+
+    @operation("vm.rebuild", "POST /vms/{vm}/rebuild")
+    @members(
+        "vm:vm image:image kernel:image initrd:image append disk_bytes ssh_keys user_data force timeout"
+    )
+    async def rebuild(self, caller: Caller, request: RebuildVm) -> responses.TaskStarted:
+        """Give a VM a new root disk from an image, on which cloud-init runs anew. All else stays.
+        The old root disk goes to the trash; see the result's `trash`. A running VM requires `force`."""
+        return self._task_response(
+            await (await self._use(VmImages)).rebuilds.rebuild(request, str(caller))
+        )
 
     @operation("vm.start", "POST /vms/{vm}/start")
     @members("vm:vm")

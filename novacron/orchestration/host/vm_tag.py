@@ -24,7 +24,7 @@ _FIELDS: Final = {"id", "managed_by", *VmSpec.model_fields} - {
     # A start, a migration or another VM's rename changes these.
     *("spec_version", "machine_type", "portable_nics", "address_bits", "pool", "related_ids"),
     *("plugged_cpus", "dimms"),
-    # No request changes these, and a hash would let a viewer test guesses of a secret.
+    # Only a rebuild changes these, with the root disk's id. A hash would let a viewer test guesses of a secret.
     *("image", "kernel", "initrd", "ssh_keys", "user_data", "instance_id"),
     "disks",
 }

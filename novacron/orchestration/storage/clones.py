@@ -191,7 +191,7 @@ def clone_record(vm: Vm, name: str, id: str = "") -> Vm:
         "instance_id": None,
         "uuid": "",
         "protect": False,
-        "disks": [disk.model_copy(update={"id": new_id()}) for disk in drives if disk is not None],
+        "disks": [one.model_copy(update={"id": new_id(), "build": ""}) for one in drives if one],
         "nics": [_nic_of_clone(nic) for nic in vm.nics],
     }
     spec = renamed(vm, name).model_dump(include=set(VmSpec.model_fields))

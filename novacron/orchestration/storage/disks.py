@@ -585,6 +585,7 @@ def _returning_disk(entry: TrashEntry, name: str | None) -> Disk:
     _check_new_disk_name(entry.vm, name or old.name)
     # A restore may have brought back an earlier state of the disk under its old id.
     changes = {"id": entry.id, "name": name or old.name, "slot": free_disk_slot(entry.vm)}
+    changes["build"] = ""
     return device_limits.returning(old, entry.vm).model_copy(update=changes)
 
 

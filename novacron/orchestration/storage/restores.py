@@ -34,6 +34,7 @@ from novacron.tasks.record import LastingEffect, UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
+from novacron.vm.cloud_init.seed import refresh_seed
 from novacron.vm.devices import registry, state_files
 from novacron.vm.devices.firmware import firmware_of, variables_file
 from novacron.vm.devices.registry import writable_disks
@@ -277,11 +278,13 @@ class VmRestores:
             entry = entry.model_copy(update={"state_files": copies})
         wanted = "running" if target.memory is not None else vm.wanted
         hardware = restored.hardware()
+        changes = {"current": target.id, "wanted": wanted, "restart_needed": False}
+        changes |= self._image_name_after(vm, restored)
         restored = await self._inventory.modify(
             vm.id,
             lambda now: with_snapshot_added(
                 now.with_hardware(hardware).with_new_generation_id(), entry
-            ).model_copy(update={"current": target.id, "wanted": wanted, "restart_needed": False}),
+            ).model_copy(update=changes),
         )
         await state_files.restore(self._pools, vm, restored, target.state_files)
 
@@ -322,6 +325,14 @@ class VmRestores:
         for one in trashed:
             log_new_trash_entry(one)
 
+    def _image_name_after(self, vm: Vm, restored: Vm) -> dict[str, str]:
+        """Return the field ``image`` if the restore crosses a rebuild, and that image is known."""
+        now, then = vm.root_disk(), restored.root_disk()
+        if now is None or then is None or now.build == then.build:
+            return {}
+        image = self._inventory.images.get(then.image or "")
+        return {"image": image.name} if image else {}
+
     async def _roll_forward(self, step: FinishReuse) -> None:
         """Leave the VM on the snapshot's disks. ``_roll_back`` then finds nothing to return to."""
         if (vm := self._inventory.vms.get(step.id)) is None:
@@ -347,6 +358,8 @@ class VmRestores:
     async def _start_restored_vm(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
         if target.memory is not None:
             context.progress("loading saved memory")
+            # The snapshot may be from before a rebuild, and the guest may reboot by itself.
+            await refresh_seed(self._pools.get(vm.pool), vm)
             guest = await self._power.start(_as_saved(vm, target), incoming=True)
             failure = partial(self._hypervisor.last_error, vm.id)
             await saved_memory.load(guest, driver_for(self._pools, vm.pool), target.memory, failure)
@@ -420,6 +433,7 @@ class VmRestores:
             """Return the VM's record as it was before the snapshot restore."""
             before = without_snapshot(now, undo.entry).with_hardware(undo.hardware)
             changes = {"current": undo.current, "wanted": undo.wanted}
+            changes |= self._image_name_after(now, before)
             return with_snapshot_added(before.with_new_generation_id(), entry).model_copy(
                 update=changes
             )
@@ -470,6 +484,8 @@ class VmRestores:
         await self._trash.require_pools([vm.pool])
         needed = {file for snapshot in vm.snapshots for file in snapshot.saved_files()}
         needed |= {file.file for file in registry.state_files(vm)}
+        hardware = (vm, *(snapshot.hardware or vm for snapshot in vm.snapshots))
+        needed |= {disk.file for one in hardware for disk in one.disks if disk.kind == "seed"}
         for file in set(files) - needed:
             await self._overlays.shared.publish(vm)
             await driver_for(self._pools, vm.pool).delete(file)

@@ -19,6 +19,7 @@ from novacron.orchestration.storage.disks import Disks
 from novacron.orchestration.storage.firmware_changes import FirmwareChanges
 from novacron.orchestration.storage.pools import PoolService
 from novacron.orchestration.storage.requests import OfTrashEntry, RestoreTrashEntry
+from novacron.orchestration.storage.root_swaps import RootSwaps, UndoRootSwap
 from novacron.orchestration.storage.snapshots import Snapshots
 from novacron.orchestration.storage.trash_countdown import Countdown
 from novacron.orchestration.storage.trash_recovery import FolderRecovery
@@ -119,6 +120,7 @@ class Trash:
         host: Host,
         snapshots: Snapshots,
         disks: Disks,
+        roots: RootSwaps,
         revival: FolderRecovery,
         pools: PoolService,
         node_name: str,
@@ -131,6 +133,7 @@ class Trash:
         self._snapshots = snapshots
         self._restores = revival.restores
         self._disks = disks
+        self._roots = roots
         self.firmware = FirmwareChanges(host, revival.restores, revival.store)
         self.revival = revival
         self._node_name = node_name
@@ -144,6 +147,7 @@ class Trash:
         )
         host.tasks.register(RestoreEntryTask, self._run_restore_task)
         host.tasks.register(PurgeEntryTask, self._run_purge_task)
+        host.tasks.register_undo(UndoRootSwap, roots.roll_back)
 
     async def list(self) -> responses.TrashList:
         """List the trash entries, oldest first."""
@@ -192,6 +196,8 @@ class Trash:
         if entry.kind == "vm":
             await self.revival.preview(entry, arguments.new_id, name)
             holds.append(arguments.new_id)
+        elif _returns_as_root(entry, name):
+            await self._roots.check_restore(entry)
         elif entry.kind == "disk":
             await self._disks.check_reattach(entry, name)
         elif entry.kind == "firmware":
@@ -214,7 +220,9 @@ class Trash:
 
         if entry.kind == "vm":
             return Change(new_names=[name] if name else (), refine=with_new_vm)
-        if entry.kind == "disk":
+        if _returns_as_root(entry, name):
+            change = self._roots.plan_restore(entry)
+        elif entry.kind == "disk":
             change = self._disks.plan_reattach(entry, name)
         elif entry.kind == "firmware":
             change = self.firmware.plan_restore(entry)
@@ -226,6 +234,8 @@ class Trash:
         entry = self._find_entry_with_same_holder(arguments.entry, arguments.holder)
         if entry.kind == "vm":
             await self.revival.restore_as_vm(context, entry, arguments.new_id, arguments.name)
+        elif _returns_as_root(entry, arguments.name):
+            await self._roots.restore(context, entry)
         elif entry.kind == "disk":
             await self._disks.reattach(context, entry, arguments.name)
         elif entry.kind == "firmware":
@@ -322,6 +332,11 @@ class Trash:
             return False
         migrating = entry.vm is not None and not entry.folder and entry.vm.is_migrating
         return not migrating and self._pools.absence_error(pools_of_entry(entry)) is None
+
+
+def _returns_as_root(entry: TrashEntry, name: str | None) -> bool:
+    """With a name, a former root disk returns as a further disk."""
+    return entry.kind == "disk" and entry.is_root_disk and name is None
 
 
 def _requested_name(entry: TrashEntry, request: RestoreTrashEntry) -> str | None:

@@ -87,6 +87,7 @@ class FolderRecovery:
             vm = _with_uuid_kept(vm, old.id)
         snapshot = next(one for one in vm.snapshots if one.id == entry.id)
         vm = without_snapshot(vm_at_snapshot(vm, snapshot), entry.id).with_new_generation_id()
+        vm = vm.with_provisioning(snapshot.provisioning or vm.provisioning())
         vm = with_origin(vm, old, origin)
         if origin.doubt:
             vm, notes = as_copy(vm, origin.doubt)

@@ -23,6 +23,7 @@ from novacron.orchestration.storage.pool_locks import PoolLocks
 from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
 from novacron.orchestration.storage.pools import PoolService
 from novacron.orchestration.storage.restores import VmRestores
+from novacron.orchestration.storage.root_swaps import RootSwaps
 from novacron.orchestration.storage.shared_pools import SharedPools
 from novacron.orchestration.storage.snapshots import Snapshots
 from novacron.orchestration.storage.temporary_snapshots import TemporarySnapshots
@@ -53,7 +54,10 @@ class StorageServices(FeatureServices):
         self.exports = VmExports(host, self.temporary_snapshots)
         self.history = VmHistoryService(host.inventory, context)
         revival = FolderRecovery(host, context, self.restores, store, reservations)
-        self.trash = Trash(host, self.snapshots, self.disks, revival, self.pools, context.own.name)
+        roots = RootSwaps(host, overlays, store)
+        self.trash = Trash(
+            host, self.snapshots, self.disks, roots, revival, self.pools, context.own.name
+        )
         self.firmware = self.trash.firmware
 
     async def open(self) -> None:

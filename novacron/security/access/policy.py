@@ -91,6 +91,7 @@ RULES: dict[str, Rule] = {
             "snapshot.delete",
             "restore",
             "revert",
+            "rebuild",
             "clone",
             "migrate",
             "recover",

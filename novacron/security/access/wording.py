@@ -178,6 +178,7 @@ ACTIVITIES: Final = {
     "vm.nic.remove": "removing a NIC",
     "vm.pause": "pausing a VM",
     "vm.read": "reading VMs",
+    "vm.rebuild": "rebuilding a VM",
     "vm.recover": "recovering the VMs of a lost node",
     "vm.restart": "restarting a VM",
     "vm.restore": "restoring a snapshot",

@@ -49,12 +49,18 @@ def instance_id(vm: Vm) -> str:
     return vm.instance_id or vm.id
 
 
+def _seed_instance_id(vm: Vm) -> str:
+    """Return the id that the guest sees. :func:`instance_id` outlasts a rebuild, as its backups do."""
+    root = vm.root_disk()
+    return f"{instance_id(vm)}-{root.build}" if root and root.build else instance_id(vm)
+
+
 def seed_files(vm: Vm) -> dict[str, bytes]:
     """Return the content of the VM's cloud-init seed files, by name. Pure."""
     # JSON is valid YAML except for surrogate escapes, so non-ASCII text is not escaped.
     files = {
         "meta-data": _encode_json(
-            {"instance-id": instance_id(vm), "local-hostname": short_name(vm.name)}
+            {"instance-id": _seed_instance_id(vm), "local-hostname": short_name(vm.name)}
         ),
         "user-data": _merged_user_data(vm),
     }
@@ -78,13 +84,14 @@ async def write_seed(pool: Pool, vm: Vm) -> tuple[str, int]:
 
 
 async def refresh_seed(pool: Pool, vm: Vm) -> None:
-    """Rewrite the VM's seed ISO if it describes other NICs than the VM has."""
+    """Rewrite the VM's seed ISO if it describes other NICs or another instance than the VM has."""
     try:
         image = await run_or_abandon(pool.path_of(_seed_file(vm)).read_bytes)
     except FileNotFoundError:
         return  # QEMU reports it
     network = network_config(vm)
-    if not (_encode_json(network) in image if network else not _HAS_NICS.search(image)):
+    has_nics = _encode_json(network) in image if network else not _HAS_NICS.search(image)
+    if not has_nics or json.dumps(_seed_instance_id(vm), ensure_ascii=False).encode() not in image:
         await write_seed(pool, vm)
 
 

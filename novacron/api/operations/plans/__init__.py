@@ -41,7 +41,7 @@ _BY_MODULE: Final = {
     "novacron.api.operations.plans.storage": """
         vm.disk.add vm.disk.resize vm.disk.move vm.disk.limit vm.disk.remove vm.cdrom.change
         vm.firmware.change vm.snapshot vm.snapshot.delete vm.restore vm.revert trash.restore
-        trash.purge""",
+        trash.purge vm.rebuild""",
     "novacron.api.operations.plans.restores": "backup.restore backup.replace",
     "novacron.api.operations.plans.nics": """
         vm.nic.add vm.nic.edit vm.nic.remove vm.firewall.edit vm.firewall.add vm.firewall.remove

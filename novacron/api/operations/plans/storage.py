@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.orchestration.host.promises import Change
     from novacron.orchestration.storage import requests
-    from novacron.orchestration.storage.images.requests import ChangeCdrom
+    from novacron.orchestration.storage.images.requests import ChangeCdrom, RebuildVm
 
 
 class Changes(Group):
@@ -35,6 +35,9 @@ class Changes(Group):
 
     async def vm_cdrom_change(self, caller: Caller, request: ChangeCdrom) -> Change:
         return (await self._use(VmImages)).cdroms.plan_change(request)
+
+    async def vm_rebuild(self, caller: Caller, request: RebuildVm) -> Change:
+        return (await self._use(VmImages)).rebuilds.plan(request)
 
     async def vm_firmware_change(self, caller: Caller, request: requests.ChangeFirmware) -> Change:
         return (await self._use(Storage)).firmware.plan_change(request)

@@ -100,7 +100,8 @@ class VmRecord(SharedRecord):
         if self.obstacle:
             spec = self.spec | _PRIVATE
             spec["snapshots"] = [
-                one | {"hardware": one["hardware"] and one["hardware"] | {"append": ""}}
+                {key: value for key, value in one.items() if key != "provisioning"}
+                | {"hardware": one["hardware"] and one["hardware"] | {"append": ""}}
                 for one in spec["snapshots"]
             ]
             record = self.model_copy(update={"spec": spec})

@@ -5,7 +5,9 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from novacron.orchestration.frame.requests import (
+    Bytes,
     DataBytes,
+    DiskImageReference,
     FullName,
     ImageReference,
     OfVm,
@@ -13,6 +15,7 @@ from novacron.orchestration.frame.requests import (
     Request,
     TargetProject,
 )
+from novacron.vm.settings import SETTINGS
 from novacron.vm.storage.images.names import CATALOG_NAME
 
 Checksum = Annotated[
@@ -23,6 +26,53 @@ Checksum = Annotated[
         description="SHA-256 or SHA-512 of the file before unpacking, a list that has it, or the list's URL. Overrides `sha256`.",
     ),
 ]
+
+
+BootImage = Annotated[
+    str, Field(max_length=400, pattern=r"^([A-Za-z0-9._-]+(@[A-Za-z0-9._-]+)?)?$")
+]
+"""An ``ImageReference``, or empty for no image."""
+
+
+class RebuildVm(OfVm):
+    """The image and the cloud-init data of a VM's new root disk; null keeps what the VM has."""
+
+    image: DiskImageReference | None = Field(
+        None,
+        description="Disk image to clone the root disk from, or a catalog name such as debian/13. Null: the VM's present image.",
+    )
+    disk_bytes: Bytes | None = Field(
+        None,
+        description="Size of the root disk, in bytes. Null: its present size, or the image's if that is larger.",
+    )
+    kernel: BootImage | None = Field(
+        None,
+        description="Kernel to boot directly: an image of kind boot. Empty: none. Null: unchanged.",
+    )
+    initrd: BootImage | None = Field(
+        None, description="Initial RAM disk for the kernel. Empty: none. Null: unchanged."
+    )
+    append: str | None = Field(
+        None,
+        description="The kernel's command line. Empty: console=ttyS0. Null: unchanged.",
+        **SETTINGS["append"].setting.limits,
+    )
+    ssh_keys: tuple[Annotated[str, Field(max_length=16384)], ...] | None = Field(
+        None, max_length=64, description="SSH public keys; replaces the list. Null: unchanged."
+    )
+    user_data: str | None = Field(
+        None, max_length=512 * 1024, description="User data for cloud-init. Null: unchanged."
+    )
+    force: bool = Field(
+        False,
+        description="Rebuild the VM even if it is running: it is shut down, and started again.",
+    )
+    timeout: float = Field(
+        60.0,
+        ge=0,
+        le=3600,
+        description="Seconds the guest has to shut down before it is powered off.",
+    )
 
 
 class SendImage(Request):

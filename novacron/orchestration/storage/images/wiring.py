@@ -17,8 +17,10 @@ from novacron.orchestration.storage.images.fetcher import ImageFetcher
 from novacron.orchestration.storage.images.local import FetchTask, Images
 from novacron.orchestration.storage.images.locator import ImageLocator
 from novacron.orchestration.storage.images.names import ClusterImageNames
+from novacron.orchestration.storage.images.rebuilds import Rebuilds
 from novacron.orchestration.storage.images.service import ClusterImages
 from novacron.orchestration.storage.images.uses import ImageUses
+from novacron.orchestration.storage.root_swaps import RootSwaps
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.vm.spec import Image
 
@@ -42,6 +44,8 @@ class ImageServices(FeatureServices):
         self.cluster = ClusterImages(host, self.images, locator, uses, nodes.forwarder, peers)
         self.fetcher = ImageFetcher(host, self.images, self.cluster, peers)
         self.cdroms = Cdroms(host, vms.overlays, self.fetcher)
+        swaps = RootSwaps(host, vms.overlays, vms.trash_store)
+        self.rebuilds = Rebuilds(host, vms.overlays, swaps, self.fetcher)
         self.imports = VmImports(host, names, context.hooks)
 
     async def open(self) -> None:

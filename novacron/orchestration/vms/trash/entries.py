@@ -59,8 +59,15 @@ class TrashEntry(Record):
     def reason(self) -> responses.TrashReason:
         if self.kind == "firmware":
             return "firmware-change"
+        if self.is_root_disk and self.displaced.reason == DELETED:
+            return "rebuild"
         is_deleted = (self.displaced.reason, self.displaced.scope) == (DELETED, "state")
         return "delete" if is_deleted else self.displaced.reason
+
+    @property
+    def is_root_disk(self) -> bool:
+        """Whether it holds a root disk that another has replaced."""
+        return self.snapshot is not None and self.snapshot.provisioning is not None
 
     @property
     def vm_name(self) -> str | None:

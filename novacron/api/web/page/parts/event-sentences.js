@@ -81,6 +81,7 @@ const TASKS = {
   "vm.migrate": "Migrating %",
   "vm.nic.add": "Adding a NIC to %",
   "vm.nic.remove": "Removing a NIC from %",
+  "vm.rebuild": "Rebuilding %",
   "vm.recover": "Recovering %",
   "vm.restart": "Restarting %",
   "vm.restore": "Restoring a snapshot of %",

@@ -17,6 +17,7 @@ const REASONS = {
   orphan: "Found by a pool check",
   "firmware-change": "Replaced by a firmware change",
   delete: "Deleted VM",
+  rebuild: "Replaced by a rebuild",
 };
 
 const EFFECTS = {
