@@ -90,7 +90,10 @@ def rendered() -> str:
         [
             _table("File", keys.FILE, (), keys.SECTIONS),
             _table(
-                "VM", keys.VM, {*EditVm.model_fields, "state", "pool", "isos"}, keys.VM_SECTIONS
+                "VM",
+                keys.VM,
+                {*EditVm.model_fields, "state", "pool", "isos", "rebuild"},
+                keys.VM_SECTIONS,
             ),
             _table("Disk", keys.DISK, keys.DISK),
             _table("NIC", keys.NIC, {*EditNic.model_fields, "model"}),

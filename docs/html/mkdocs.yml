@@ -47,6 +47,7 @@ nav:
       - guide/hosts-in-the-page.md
       - guide/images.md
       - guide/snapshots.md
+      - guide/rebuilding.md
       - guide/guest-networks.md
       - guide/firewalls.md
       - guide/hardware.md

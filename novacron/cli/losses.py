@@ -25,6 +25,7 @@ LOSSES: Final = (*_GRAVE, "changes")
 _ASKED_FOR: Final = {
     r"DELETE vms/[^/]+(/import)?": "vm disk snapshot nic",
     r"POST vms/[^/]+/(stop|restart|migrate)": "vm",
+    r"POST vms/[^/]+/rebuild": "vm",
     r"DELETE vms/[^/]+/disks/[^/]+": "disk",
     r"DELETE vms/[^/]+/nics/[^/]+": "nic",
     r"DELETE vms/[^/]+/snapshots/[^/]+": "snapshot",
@@ -37,7 +38,7 @@ _ASKED_FOR: Final = {
 """By request, the kinds of effects that only repeat it or its output. An ended promise is never among them."""
 _SAID_BY_NOTES: Final = {
     "schedule": r"gets no (more )?backups by (schedule|the schedules) (\S+, )*{subject}(?![\w.-])",
-    "disk": r"^detached disks: (\S+, )*{subject}(,|$)",
+    "disk": r"^detached disks: (\S+, )*{subject}(,|$)|: {subject} from before the rebuild",
     "disk_content": r"^in the trash until |discarded its former state",
     "firmware": r"^in the trash until .*: the earlier firmware",
     "vm": r"^{vm} (was lost with the node|can be recovered)|not failed over: (\S+, )*{vm}(,|$)",

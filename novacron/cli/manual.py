@@ -39,7 +39,7 @@ COMMAND_GROUPS = {
     "novacron vm": {
         "Lifecycle": (
             "list show create start stop restart edit delete",
-            "check pause resume clone rename firmware",
+            "check pause resume clone rename firmware rebuild",
         ),
         "Guest access and networking": ("console ssh exec", "screen port nic firewall"),
         "Snapshots and disks": ("snapshot restore disk", "snapshots cdrom export import"),

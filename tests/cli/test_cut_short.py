@@ -59,6 +59,7 @@ CHANGES = {
     "vm disk move": "web root --pool fast",
     "vm cdrom insert": "web tools",
     "vm cdrom eject": "web",
+    "vm rebuild": "web --yes",
     "vm firmware": "web --uefi",
     "vm disk limit": "web root --iops 5",
     "vm disk resize": "web root 30G",

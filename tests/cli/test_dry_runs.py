@@ -34,6 +34,7 @@ COMMANDS = {
     "vm.disk.remove": "vm disk remove web data",
     "vm.cdrom.change": "vm cdrom eject web | vm cdrom insert web tools",
     "vm.firmware.change": "vm firmware web --uefi",
+    "vm.rebuild": "vm rebuild web --image debian",
     "vm.nic.add": "vm nic add web backend",
     "vm.nic.edit": "vm nic edit web backend --no-anti-spoofing",
     "vm.nic.remove": "vm nic remove web backend",

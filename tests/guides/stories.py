@@ -361,6 +361,7 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "quick-start.md": {"Build": "the tests run in its result"},
     "ansible.md": {"Connect by SSH": "needs an SSH server; tests/guest/debian_guest.py runs it"},
     "opentofu-backups.md": {"": "tests/integrations/opentofu/test_safekeeping.py runs it"},
+    "rebuilding.md": {"": "asks a person; tests/cli/declarative/test_vm_rebuild.py runs them"},
     "images.md": {"novacron image import https:": "needs a web server"},
     "virtual-machines.md": {"Connect": "needs a distribution's image, and a person"},
     "hardware.md": {

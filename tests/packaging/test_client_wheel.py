@@ -48,6 +48,7 @@ ARGUMENTS = {
     "vm create": "x --image debian",
     "vm edit": "x --memory 1G",
     "vm disk limit": "x root --iops 100",
+    "vm rebuild": "x --yes",
     "vm firmware": "x --uefi",
     "vm nic edit": "x net0 --anti-spoofing",
     "vm import": "100.conf",

@@ -97,6 +97,8 @@ class References(Group):
             raise _closed_error("a whole backup target", "name a VM or a backup")
         elif kind == "event" and getattr(record, "kind", None) == "node":
             return value
+        elif kind == "image" and not value:
+            return value  # A rebuild without a kernel.
         elif isinstance(value, str) and (rewrite := KINDS[kind]):
             return await rewrite(self, value)
         return value

@@ -191,6 +191,13 @@ VM: dict[str, Key] = {
     ),
     **_field(CreateVm, "user_data", one(check_user_data), hidden=True),
     "user_data_file": Key("user_data_file", as_text, about="A file with the `user_data`."),
+    "rebuild": Key(
+        "rebuild",
+        partial(read_typed, bool),
+        about="Whether a changed `image`, `kernel`, `initrd`, `ssh_keys` or `user_data` rebuilds the VM, whose root disk goes to the trash.",
+        kind=bool,
+        default=False,
+    ),
 }
 VM["cpu_model"] = VM["cpu_model"]._replace(same=values.same_cpu_model)
 VM["boot_order"] = VM["boot_order"]._replace(same=_same_sequence)

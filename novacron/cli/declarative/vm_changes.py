@@ -13,6 +13,7 @@ from novacron.cli.declarative.pruned_devices import prune_devices
 from novacron.cli.declarative.site import Site
 from novacron.cli.declarative.values import limits_ports, write_rule
 from novacron.cli.declarative.vm_firmware import take_firmware
+from novacron.cli.declarative.vm_rebuild import take_rebuild
 from novacron.cli.declarative.vm_state import (
     GONE_PEER,
     NEEDS_STOP,
@@ -54,7 +55,7 @@ def compare_vm(site: Site, cluster: Cluster, vm: responses.Vm, wanted: View) -> 
         fields["isos"] = [cluster.image_name(iso, used) for iso in wanted["isos"]]
     change = Change("VM", vm["name"])
     current = prune_devices(site, change, wanted, current)
-    _VmComparison(site, change, fields, current).run()
+    _VmComparison(site, change, fields, current).run(wanted)
     if vm["restart_needed"] and (change.hardware_edits or not change.calls):
         change.hardware_edits = []  # The node would not tell them from those that wait already.
         change.notes.append(restart_hint(cluster.full_name(vm["name"])))
@@ -94,9 +95,10 @@ class _VmComparison:
         self._wanted = wanted
         self._current = current
         self._edit: dict[str, Any] = {}
+        self._rebuild: dict[str, Any] = {}
         self._exposes_ports = False
 
-    def run(self) -> None:
+    def run(self, declared: View) -> None:
         """List the calls in an order that works: settings may refer to disks and NICs."""
         settings = Comparison(self._change, keys.VM, self._wanted, self._current)
         for compared_below in ("pool", "isos"):
@@ -109,6 +111,7 @@ class _VmComparison:
         if state == "stopped":
             stop = Call("POST", f"vms/{self._current['id']}/stop", {})
             self._change.releases.insert(0, stop)
+        self._rebuild = take_rebuild(self._change, settings, declared, self._current)
         self._compare_disks()
         if "isos" in self._wanted:
             self._compare_isos()
@@ -130,6 +133,7 @@ class _VmComparison:
             if 0 < after[f"max_{size}"] < after[size]:
                 settings.refuse(f"below the VM's {keys.VM[size].name}", f"max_{size}")
         edit = settings.take(*EditVm.model_fields)
+        protection = {"protect": edit.pop("protect")} if self._rebuild and "protect" in edit else {}
         firmware = take_firmware(
             self._change.name, settings, self._wanted, self._current, runs=self._keeps_running
         )
@@ -141,7 +145,10 @@ class _VmComparison:
             self._call("DELETE", f"/disks/{name}")
         if firmware.get("firmware") == "uefi":
             self._call("POST", "/firmware", firmware)
-        if self._keeps_running:
+        if self._rebuild:  # Last, so that cloud-init finds the new disks and NICs.
+            self._call("POST", "/rebuild", self._rebuild)
+            self._patch("", protection)
+        elif self._keeps_running:
             self._change.hardware_edits = [
                 one for one in edit if one in SETTINGS and SETTINGS[one].needs_restart(edit[one])
             ]
@@ -198,6 +205,8 @@ class _VmComparison:
     def _compare_disk(self, wanted: View, current: View) -> None:
         path = f"/disks/{current['name']}"
         disk = Comparison(self._change, keys.DISK, wanted, current, f"disk {current['name']}: ")
+        if self._rebuild and current["name"] == ROOT_DISK:
+            disk.take("size_bytes")  # The new disk gets it.
         if wanted.get("size_bytes", 0) < current["size_bytes"]:
             disk.refuse("a disk cannot shrink", "size_bytes")
         if move := disk.take("pool"):

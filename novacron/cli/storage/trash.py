@@ -72,6 +72,8 @@ def _format_restored(args: argparse.Namespace, task: responses.Task) -> str:
     if "files" in result:
         return f"restored to pool {cell(result['pool'])}: {cell(', '.join(result['files']))}"
     vm = cell(result["name"])
+    if "disk" in result and result.get("trash"):
+        return with_notes(f"restored the earlier root disk of {vm}", task)
     if "disk" in result:
         return f"reattached disk {cell(result['disk'])} to {vm}"
     if "firmware" in result:

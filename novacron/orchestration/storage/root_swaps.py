@@ -172,7 +172,8 @@ class RootSwaps:
         trashed = next(one for one in trash_entries_of_vm(after) if one.id == entry.id)
         result: responses.VmResult = {"id": vm.id, "name": vm.name, "trash": [trashed.summary()]}
         notes += notes_on_protection(after, self._inventory.images, self._pools.all())
-        await context.commit(result=result | as_warning(notes))
+        returned = {"disk": system.root.name} if consumed else {}
+        await context.commit(result={**result, **returned, **as_warning(notes)})
         log_new_trash_entry(trashed)
 
     def _is_to_run(self, vm: Vm) -> bool:
@@ -220,14 +221,14 @@ class RootSwaps:
         consumed: Snapshot | None,
         variables: bytes | None,
     ) -> Vm:
-        """Change the files and the record of the stopped *vm*. Its next boot renews the seed."""
+        """Change the files and the record of the stopped *vm*. After a rollback, a boot renews the seed."""
         home = driver_for(self._pools, vm.pool)
         if variables is not None:
             copy = state_files.snapshot_copies(vm, entry.id)[VARIABLES_NAME]
             await home.write_file(copy, await state_files.read(self._pools, variables_file(vm)))
             await home.write_file(variables_file(vm).file, variables)
             entry = entry.model_copy(update={"state_files": {VARIABLES_NAME: copy}})
-        if system.provisioning.has_seed and not _seeds(vm):
+        if system.provisioning.has_seed:
             write = partial(write_seed, home.pool, _with_system(vm, system))
             await home.prepare_home(vm, write)
             await write()

@@ -161,6 +161,8 @@ async def walk_vm(admin: Visitor) -> None:
         await upload(admin.node, iso, "iso")
         await change("vm.cdrom.change", drive="cdrom", iso=iso)
     await change("vm.firmware.change", firmware="uefi")
+    await upload(admin.node, "newer", "disk")
+    await change("vm.rebuild", image="newer")
     mac = "52:54:00:00:00:01"
     await change("vm.nic.add", network="lan", mac=mac)
     await change("vm.nic.edit", nic=mac, limit_bits_per_second=10**8)

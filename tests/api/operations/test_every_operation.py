@@ -426,7 +426,7 @@ async def disks_and_trash(call: Rest) -> None:
     await call.task("vm.firmware.change", vm="web", firmware="uefi")
     [earlier] = (await call("trash.list"))["entries"]
     await call.task("trash.purge", entry=earlier["id"])
-    await call.task("vm.rebuild", vm="web", image="base", kernel="", user_data="#cloud-config\n")
+    await call.task("vm.rebuild", vm="web", image="base", kernel="", user_data="#!/bin/sh\n")
     [root] = (await call("trash.list"))["entries"]
     await call.task("trash.restore", entry=root["id"])
     [rebuilt] = (await call("trash.list"))["entries"]

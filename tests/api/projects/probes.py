@@ -270,6 +270,7 @@ def example(row: Row, own: Holding, url: str) -> Json:
         "vm.disk.resize": {"grow_bytes": MIB},
         "vm.disk.limit": {"limit_iops": 100},
         "vm.firmware.change": {"chipset": "q35"},
+        "vm.rebuild": {"image": own.word},
         "vm.import": {"data": own.archive},
         "image.upload": {"data": bytes(4096), "file": f"{required['name']}.img", "kind": "disk"},
         "backup.restore": {"name": required["name"]},

@@ -69,6 +69,10 @@ LINES = {
     "vm disk move": ["nothing data --pool local"],
     "vm cdrom insert": ["nothing tools"],
     "vm cdrom eject": ["nothing"],
+    "vm rebuild": [
+        "nothing --yes --user-data ./user-data --ssh-key ./key.pub",
+        "nothing --yes --kernel ./kernel --initrd ./disk.raw",
+    ],
     "vm firmware": ["nothing --uefi"],
     "vm disk limit": ["nothing data --iops 5"],
     "pool add": ["fast --rbd vms --ceph-config ./key.pub --keyring ./admin.token"],

@@ -44,6 +44,7 @@ FIELDS = {
             "id file format slot": "the node derives it",
             "imposed_iops imposed_bytes_per_second": "a remark names it",
             "restoring": "work in progress",
+            "build": "part of the instance id, which the closing remark names",
         },
     ),
     Nic: (

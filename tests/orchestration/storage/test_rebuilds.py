@@ -132,6 +132,12 @@ async def test_a_refusal_leaves_the_guest_running(host, tmp_path):
         await refused(VmInvalidError, "less than the image", disk_bytes=MIB)
         await refused(VmInvalidError, "requires a kernel", append="quiet")
         assert web(parts) == before
+        # As after the import of an archive that names the image of another project.
+        disks = tuple(disk.model_copy(update={"image": None}) for disk in before.disks)
+        await parts.inventory.update(before.id, disks=disks, image="shop_private")
+        private = parts.inventory.image("two").model_copy(update={"name": "shop_private"})
+        await parts.inventory.save_image(private)
+        await refused(VmNotFoundError, "its project has no disk image", image=None)
         await parts.vms.edit(EditVm(vm="web", protect=True))
         await refused(VmConflictError, "protected")
         assert state(parts, "web")["pid"] == pid
@@ -168,7 +174,7 @@ async def test_the_uefi_variables_go_with_the_root_disk_also_if_the_start_fails(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("moment", ["quit", "3"])
-async def test_a_node_that_is_killed_in_a_rebuild_returns_to_the_old_root_disk(
+async def test_a_node_that_is_killed_in_a_rebuild_rolls_back_before_it_tries_again(
     host, tmp_path, moment
 ):
     async with host.running() as parts:
@@ -178,6 +184,8 @@ async def test_a_node_that_is_killed_in_a_rebuild_returns_to_the_old_root_disk(
     async with host.running() as parts:
         await idle(parts)
         await until(lambda: state(parts, "web")["state"] == "running", "the start")
-        assert (web(parts).disks, web(parts).snapshots) == (before.disks, ())
-        assert sorted(layers(parts)) == ["data", "root"]
+        [entry] = web(parts).snapshots
+        assert entry.disks == {before.root_disk().id: before.root_disk().file}
+        assert (web(parts).disks[1:], web(parts).image) == (before.disks[1:], "two")
+        assert sorted(layers(parts)) == ["data", "root", "root"]
         assert has_current_seed(parts)

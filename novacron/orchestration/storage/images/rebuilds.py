@@ -18,6 +18,7 @@ from novacron.orchestration.storage.images.requests import RebuildVm
 from novacron.orchestration.storage.root_swaps import RootSwaps, System, root_of
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.protection import check_unprotected
+from novacron.parsing.project_names import project_of
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
@@ -151,12 +152,12 @@ class Rebuilds:
         # A restore from a backup, or a move to another pool, leaves only the image's name.
         why = "the VM was not created from a disk image"
         if vm.image:
-            try:
-                await self._fetcher.describe_image(vm.image, "disk", root.pool)
-            except (VmNotFoundError, VmInvalidError):
-                why = f"the VM was created from {vm.image}, and there is no disk image of that name"
-            else:
-                return vm.image
+            why = f"the VM was created from {vm.image}, and its project has no disk image of that name"
+            with contextlib.suppress(VmNotFoundError, VmInvalidError):
+                image = await self._fetcher.describe_image(vm.image, "disk", root.pool)
+                # An archive may bring any name. Only the API checks what other projects share.
+                if project_of(image.name) == project_of(vm.name):
+                    return vm.image
         raise VmNotFoundError(
             f"cannot rebuild {vm.name}",
             why=why,

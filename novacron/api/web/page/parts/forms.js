@@ -213,7 +213,7 @@ export function openPlannedForm(title, verb, fields, changesOf, submit, classNam
     }
   }
   // A text changes as it loses the focus, and the button must not move or lock under that click.
-  form.addEventListener("change", ({ target }) => target.type !== "text" && showPlan());
+  form.addEventListener("change", ({ target }) => !["text", "textarea"].includes(target.type) && showPlan());
   showPlan();
 }
 

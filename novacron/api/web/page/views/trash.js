@@ -41,6 +41,7 @@ function title(verb, entry) {
 }
 
 function nameFieldFor({ kind, reason, vm }) {
+  if (kind === "disk" && reason === "rebuild") return field("Name", "name", { hint: "To attach it as a further disk. Empty: it replaces the root disk, and a running VM is restarted" });
   if (kind === "disk") return field("Name", "name", { hint: "For the disk. Empty: its former name" });
   // Unless it was deleted, the VM may live on elsewhere under its name.
   const hint = "For the VM. Empty: its former name with a suffix";

@@ -21,6 +21,7 @@ import { cloneVm, editVm, formatPorts, migrateVm, powerButton, shownVm, stateBad
 import { hasFirewall, networkTab, nicNetwork } from "../parts/vm-network.js";
 import { placementFacts } from "../parts/vm-policies.js";
 import { brokenPromiseWarnings, promisesCard } from "../parts/vm-promises.js";
+import { canRebuild, rebuildVm } from "../parts/vm-rebuild.js";
 import { table } from "../parts/table.js";
 import { actionButton, card, empty, errorBanner, facts, grid, heading, note, row, warning } from "../parts/widgets.js";
 
@@ -37,6 +38,7 @@ function vmActions(vm) {
     !runs && actionButton("Firmware", () => changeFirmware(vm)),
     actionButton("Fail-over", () => openOnce(() => editFailover(vm))),
     actionButton("Clone", () => cloneVm(vm)),
+    canRebuild(vm) && actionButton("Rebuild", () => openOnce(() => rebuildVm(vm))),
     actionButton("Export", () => exportVm(vm)),
     deleteButton(vm),
   ];
