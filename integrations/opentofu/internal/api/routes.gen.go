@@ -300,6 +300,68 @@ type PlanSequenceParams struct {
 	Sequence *string `json:"sequence,omitzero"`
 }
 
+var OpPlanVmReplace = Route[PlanVmReplaceParams, Plan]{
+	Name: "plan.vm.replace", Method: "POST", Path: "/plans/vms/{vm}/replacement", HasBody: true,
+}
+
+type PlanVmReplaceParams struct {
+	VM               string            `json:"-" path:"vm"`
+	Cpus             *int64            `json:"cpus,omitzero"`
+	CPUModel         *string           `json:"cpu_model,omitzero"`
+	MemoryBytes      *int64            `json:"memory_bytes,omitzero"`
+	Firmware         *string           `json:"firmware,omitzero"`
+	Append           *string           `json:"append,omitzero"`
+	PciDevices       []string          `json:"pci_devices,omitzero"`
+	Display          *string           `json:"display,omitzero"`
+	Chipset          *string           `json:"chipset,omitzero"`
+	Os               *string           `json:"os,omitzero"`
+	Hyperv           *string           `json:"hyperv,omitzero"`
+	Clock            *string           `json:"clock,omitzero"`
+	NICQueues        *int64            `json:"nic_queues,omitzero"`
+	BootOrder        []string          `json:"boot_order,omitzero"`
+	SecureBoot       *bool             `json:"secure_boot,omitzero"`
+	Tpm              *bool             `json:"tpm,omitzero"`
+	Vmgenid          *bool             `json:"vmgenid,omitzero"`
+	Uuid             *string           `json:"uuid,omitzero"`
+	MaxCpus          *int64            `json:"max_cpus,omitzero"`
+	MaxMemoryBytes   *int64            `json:"max_memory_bytes,omitzero"`
+	Restart          *string           `json:"restart,omitzero"`
+	Autostart        *string           `json:"autostart,omitzero"`
+	After            []string          `json:"after,omitzero"`
+	Ready            *string           `json:"ready,omitzero"`
+	Near             []string          `json:"near,omitzero"`
+	AwayFrom         []string          `json:"away_from,omitzero"`
+	Where            map[string]string `json:"where,omitzero"`
+	NetworkBps       *int64            `json:"network_bps,omitzero"`
+	Balancing        *string           `json:"balancing,omitzero"`
+	OnNodeLoss       *string           `json:"on_node_loss,omitzero"`
+	ReplicateSeconds *int64            `json:"replicate_seconds,omitzero"`
+	OnHostShutdown   *string           `json:"on_host_shutdown,omitzero"`
+	Protect          *bool             `json:"protect,omitzero"`
+	Tags             []string          `json:"tags,omitzero"`
+	Description      *string           `json:"description,omitzero"`
+	DiskBus          *string           `json:"disk_bus,omitzero"`
+	NICModel         *string           `json:"nic_model,omitzero"`
+	Name             string            `json:"name"`
+	Image            *string           `json:"image,omitzero"`
+	DiskBytes        *int64            `json:"disk_bytes,omitzero"`
+	Pool             *string           `json:"pool,omitzero"`
+	Kernel           *string           `json:"kernel,omitzero"`
+	Initrd           *string           `json:"initrd,omitzero"`
+	Iso              *string           `json:"iso,omitzero"`
+	ExtraIsos        []string          `json:"extra_isos,omitzero"`
+	SSHKeys          []string          `json:"ssh_keys,omitzero"`
+	UserData         *string           `json:"user_data,omitzero"`
+	Publish          []PublishedPort   `json:"publish,omitzero"`
+	Bridge           *string           `json:"bridge,omitzero"`
+	Nics             []NewNic          `json:"nics,omitzero"`
+	HostLoopback     *bool             `json:"host_loopback,omitzero"`
+	Start            *bool             `json:"start,omitzero"`
+	ManagedBy        *string           `json:"managed_by,omitzero"`
+	Trash            *bool             `json:"trash,omitzero"`
+	On               *string           `json:"on,omitzero"`
+}
+
 var OpProjectCreate = Route[ProjectCreateParams, Project]{
 	Name: "project.create", Method: "POST", Path: "/projects", HasBody: true,
 }
@@ -719,6 +781,23 @@ var OpVmRead = Route[VmReadParams, Vm]{
 
 type VmReadParams struct {
 	VM string `json:"-" path:"vm"`
+}
+
+var OpVmRebuild = Route[VmRebuildParams, TaskStarted]{
+	Name: "vm.rebuild", Method: "POST", Path: "/vms/{vm}/rebuild", HasBody: true,
+}
+
+type VmRebuildParams struct {
+	VM        string   `json:"-" path:"vm"`
+	Image     *string  `json:"image,omitzero"`
+	DiskBytes *int64   `json:"disk_bytes,omitzero"`
+	Kernel    *string  `json:"kernel,omitzero"`
+	Initrd    *string  `json:"initrd,omitzero"`
+	Append    *string  `json:"append,omitzero"`
+	SSHKeys   []string `json:"ssh_keys,omitzero"`
+	UserData  *string  `json:"user_data,omitzero"`
+	Force     *bool    `json:"force,omitzero"`
+	Timeout   *float64 `json:"timeout,omitzero"`
 }
 
 var OpVmStart = Route[VmStartParams, TaskStarted]{

@@ -1312,6 +1312,7 @@ type TypedResult struct {
 	VMMigrate         *MigrationResult       `json:"vm_migrate,omitzero"`
 	VMNICAdd          *NicResult             `json:"vm_nic_add,omitzero"`
 	VMNICRemove       *NicResult             `json:"vm_nic_remove,omitzero"`
+	VMRebuild         *VmResult              `json:"vm_rebuild,omitzero"`
 	VMRecover         *RecoveryResult        `json:"vm_recover,omitzero"`
 	VMRestart         *VmResult              `json:"vm_restart,omitzero"`
 	VMRestore         *SnapshotRestoreResult `json:"vm_restore,omitzero"`

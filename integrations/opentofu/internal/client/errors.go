@@ -38,6 +38,12 @@ type Error struct {
 		Where   string `json:"where"`
 		Message string `json:"message"`
 	} `json:"errors"`
+	// Elsewhere says where a missing VM is, unless it was deleted.
+	Elsewhere struct {
+		Kind    string `json:"kind"`
+		Site    string `json:"site"`
+		Project string `json:"project"`
+	} `json:"elsewhere"`
 	// Task is the id of the task that has failed, or that could not be followed to its end.
 	Task string `json:"-"`
 	// InDoubt says that the change may have been made, or may still be.

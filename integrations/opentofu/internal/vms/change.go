@@ -8,26 +8,43 @@ import (
 
 	"novacron.internal/provider/internal/api"
 	"novacron.internal/provider/internal/client"
+	"novacron.internal/provider/internal/plans"
 	"novacron.internal/provider/internal/spelling"
 )
+
+// saysBusy is in the refusal of an edit that the apply repeats until the VM's task has ended.
+const saysBusy = "is busy with a task"
+
+const codeMustStop = "provider.must_stop"
+
+// step is one call of an apply, and the same call for the plan.
+type step struct {
+	dryRun plans.Step
+	run    func(context.Context) error
+}
 
 // change has the calls that make a VM match a plan, in an order that the nodes accept.
 type change struct {
 	*remote
 	plan, actual object
-	steps        []func(context.Context) error
+	// power is the state in which the VM is left.
+	power                  string
+	mustStop, isUnfiltered bool
+	steps                  []step
 	// edit is the one request for all settings, which may refer to new disks and NICs.
 	edit object
 }
 
 // queueTask adds a task that runs only if nobody else has changed the VM since the last step.
 func queueTask[P any](c *change, route api.Route[P, api.TaskStarted], params P) {
-	c.steps = append(c.steps, func(ctx context.Context) error { return runTask(ctx, c.remote, route, params) })
+	c.steps = append(c.steps, step{plans.NewStep(route, params, c.scope()), func(ctx context.Context) error {
+		return runTask(ctx, c.remote, route, params)
+	}})
 }
 
 // queueCall is queueTask for a change that takes effect at once.
 func queueCall[P, R any](c *change, route api.Route[P, R], params P) {
-	c.steps = append(c.steps, func(ctx context.Context) error {
+	c.steps = append(c.steps, step{plans.NewStep(route, params, c.scope()), func(ctx context.Context) error {
 		for peerPolls := 0; ; {
 			err := c.ifUnchanged(ctx, func(condition client.Option) error {
 				_, err := client.Call(ctx, c.client, route, params, condition, client.InProject(c.project()))
@@ -37,7 +54,7 @@ func queueCall[P, R any](c *change, route api.Route[P, R], params P) {
 				return c.read(ctx)
 			}
 			// Unlike a task, an edit does not queue behind a migration or a backup.
-			mayPass := client.HasCode(err, "vm.conflict") && strings.Contains(err.Error(), "is busy with a task")
+			mayPass := client.HasCode(err, "vm.conflict") && strings.Contains(err.Error(), saysBusy)
 			if c.isBehind(err) {
 				peerPolls++
 				mayPass = peerPolls <= maxPeerPolls
@@ -46,7 +63,7 @@ func queueCall[P, R any](c *change, route api.Route[P, R], params P) {
 				return err
 			}
 		}
-	})
+	}})
 }
 
 func runTask[P any](ctx context.Context, r *remote, route api.Route[P, api.TaskStarted], params P) error {
@@ -62,51 +79,76 @@ func runTask[P any](ctx context.Context, r *remote, route api.Route[P, api.TaskS
 	return r.read(ctx)
 }
 
-// converge makes the VM match the plan, and leaves it in that power state. Actual is all of the VM.
-func (r *remote) converge(ctx context.Context, plan, actual object, power string) error {
-	reasons, isUnfiltered := whyStop(plan, actual, r.memo.Drives), wouldBeUnfiltered(plan, actual)
-	if isUnfiltered {
+// prepare returns the change that makes the VM match the plan, and leaves it in that power state.
+// Actual is all of the VM. Rebuild has the members of that request, if there is to be one.
+func (r *remote) prepare(plan, actual, rebuild object, power string) (*change, error) {
+	c := &change{remote: r, plan: plan, actual: actual, power: power, isUnfiltered: wouldBeUnfiltered(plan, actual)}
+	reasons := whyStop(plan, actual, r.memo.Drives)
+	if c.isUnfiltered {
 		reasons = append(reasons, unfilteredReason)
 	}
-	mustStop := r.powerState() == running && (power == stopped || len(reasons) > 0)
-	if mustStop && power == running && plan["allow_restart"] != true {
-		return &client.Error{
+	c.mustStop = r.powerState() == running && (power == stopped || len(reasons) > 0 || rebuild != nil)
+	if c.mustStop && power == running && rebuild == nil && plan["allow_restart"] == false {
+		return nil, &client.Error{
+			Code:   codeMustStop,
 			Detail: "the VM is running, and must be stopped for: " + strings.Join(reasons, ", "),
 			Remedy: `set allow_restart = true, or state = "stopped"`,
 		}
 	}
-	c := &change{remote: r, plan: plan, actual: actual}
-	c.queueAll()
-	if mustStop {
-		if err := r.stop(ctx, plan, plan["force_stop"] == true); err != nil {
+	c.queueAll(rebuild)
+	return c, nil
+}
+
+// dryRuns returns the calls of apply, but for a restart that only their result calls for.
+func (c *change) dryRuns() (all []plans.Step) {
+	if c.mustStop {
+		all = append(all, c.stopDryRun(c.plan))
+	}
+	for _, step := range c.steps {
+		all = append(all, step.dryRun)
+	}
+	if c.power == running && (c.mustStop || c.powerState() == stopped) {
+		all = append(all, c.startDryRun())
+	}
+	return all
+}
+
+func (c *change) mayRestart() bool {
+	return c.power == running && c.powerState() == running && c.plan["allow_restart"] == true
+}
+
+func (c *change) apply(ctx context.Context) error {
+	if c.mustStop {
+		if err := c.stop(ctx, c.plan, c.plan["force_stop"] == true); err != nil {
 			return err
 		}
 	}
 	for _, step := range c.steps {
-		if err := step(ctx); err != nil {
-			if mustStop && power == running && isUnfiltered {
-				r.warnings = append(r.warnings, "the VM stays stopped, because its new NIC may lack its firewall rules")
-			} else if mustStop && power == running {
+		if err := step.run(ctx); err != nil {
+			if c.mustStop && c.power == running && c.isUnfiltered {
+				c.warnings = append(c.warnings, "the VM stays stopped, because its new NIC may lack its firewall rules")
+			} else if c.mustStop && c.power == running {
 				// A refused change is no reason for a longer downtime.
-				if failure := r.start(ctx); failure != nil {
-					r.warnings = append(r.warnings, "the VM was stopped for the change, and did not start again: "+failure.Error())
+				if failure := c.start(ctx); failure != nil {
+					c.warnings = append(c.warnings, "the VM was stopped for the change, and did not start again: "+failure.Error())
 				}
 			}
 			return err
 		}
 	}
-	if power == running && valueOr(r.view.RestartNeeded, false) && plan["allow_restart"] == true {
-		if err := r.stop(ctx, plan, plan["force_stop"] == true); err != nil {
+	if c.mayRestart() && valueOr(c.view.RestartNeeded, false) {
+		if err := c.stop(ctx, c.plan, c.plan["force_stop"] == true); err != nil {
 			return err
 		}
 	}
-	if power == running && r.powerState() == stopped {
-		return r.start(ctx)
+	if c.power == running && c.powerState() == stopped {
+		return c.start(ctx)
 	}
 	return nil
 }
 
-func (c *change) queueAll() {
+// queueAll puts what takes something from the VM after what replaces it, where the nodes allow that.
+func (c *change) queueAll(rebuild object) {
 	project := c.project()
 	c.edit = differing(slices.Concat(editable, settings), project, c.plan, c.actual)
 	firmware := object{}
@@ -122,7 +164,10 @@ func (c *change) queueAll() {
 	if c.plan["nic"] == nil {
 		unlisted = nil // The configuration leaves the NIC to the node.
 	}
-	c.removeNICs(unlisted)
+	if c.mustMakeWay(pairs, unlisted) {
+		c.removeNICs(unlisted)
+		unlisted = nil
+	}
 	c.rename()
 	// A running guest gets no new NIC before its new rules. If it keeps no NIC for them, it is stopped.
 	rulesFirst := c.powerState() == running && slices.ContainsFunc(pairs, isFiltered)
@@ -133,8 +178,18 @@ func (c *change) queueAll() {
 	if !rulesFirst {
 		c.changeFirewall()
 	}
-	c.changeDisks()
+	c.changeDisks(rebuild)
 	c.changeISOs()
+	c.removeNICs(unlisted)
+	removed, protects := removedDisks(c.plan, c.actual), false
+	if len(removed) > 0 || rebuild != nil {
+		protects = c.edit["protect"] == true // It would refuse them, and so comes last.
+		delete(c.edit, "protect")
+	}
+	if line, differs := c.edit["append"]; differs && rebuild["kernel"] != nil {
+		rebuild["append"] = line // It needs the kernel.
+		delete(c.edit, "append")
+	}
 	// UEFI cannot boot from every bus: it goes before such a disk comes, and comes after it went.
 	if firmware["firmware"] == "bios" {
 		queueTask(c, api.OpVmFirmwareChange, withMembers(api.VmFirmwareChangeParams{VM: c.id}, firmware))
@@ -142,21 +197,52 @@ func (c *change) queueAll() {
 	if len(c.edit) > 0 {
 		queueCall(c, api.OpVmEdit, withMembers(api.VmEditParams{VM: c.id}, c.withPeerNames(c.edit)))
 	}
-	for _, disk := range removedDisks(c.plan, c.actual) { // Only now: the edit may end the protection.
+	for _, disk := range removed {
 		queueTask(c, api.OpVmDiskRemove, api.VmDiskRemoveParams{VM: c.id, Disk: as[string](disk["name"])})
 	}
 	if len(firmware) > 0 && firmware["firmware"] != "bios" {
 		queueTask(c, api.OpVmFirmwareChange, withMembers(api.VmFirmwareChangeParams{VM: c.id}, firmware))
 	}
+	if rebuild != nil {
+		params := withMembers(api.VmRebuildParams{VM: c.id}, rebuild)
+		c.steps = append(c.steps, step{plans.NewStep(api.OpVmRebuild, params, c.scope()), func(ctx context.Context) error {
+			err := runTask(ctx, c.remote, api.OpVmRebuild, params)
+			c.isRebuilt = err == nil
+			return err
+		}})
+	}
+	if protects {
+		queueCall(c, api.OpVmEdit, api.VmEditParams{VM: c.id, Protect: new(true)})
+	}
+}
+
+// mustMakeWay says whether NICs must go first: the new ones need their place, their name or their MAC
+// address, or the VM leaves the project of their networks.
+func (c *change) mustMakeWay(pairs, unlisted []object) bool {
+	takesMAC := slices.ContainsFunc(objects(c.plan["nic"]), func(nic object) bool {
+		return slices.ContainsFunc(unlisted, func(old object) bool { return macAddress.same("", nic["mac"], old["mac"]) })
+	})
+	takesName := slices.ContainsFunc(unlisted, func(old object) bool {
+		return slices.ContainsFunc(as[[]any](c.plan["boot_order"]), func(name any) bool { return plainName.same("", name, old["name"]) })
+	})
+	return len(pairs)+len(unlisted) > maxNICs || takesMAC || takesName || c.newProject() != c.project()
+}
+
+func (c *change) newProject() string {
+	if isSet(c.plan["project"]) {
+		return lower(as[string](c.plan["project"]))
+	}
+	return c.project()
 }
 
 func (c *change) rename() {
-	project, short := c.project(), spelling.Short(strings.TrimSpace(as[string](c.plan["name"])))
-	if isSet(c.plan["project"]) {
-		project = lower(as[string](c.plan["project"]))
+	project, short := c.newProject(), shortName(c.plan)
+	if short == "" {
+		short = spelling.Short(c.view.Name) // The new one is unknown.
 	}
 	if project != c.project() {
 		queueCall(c, api.OpVmEdit, api.VmEditParams{VM: c.id, Name: new(project + "_" + short)})
+		c.movedTo = project
 	} else if !strings.EqualFold(short, spelling.Short(c.view.Name)) {
 		queueCall(c, api.OpVmEdit, api.VmEditParams{VM: c.id, Name: &short})
 	}
@@ -216,7 +302,7 @@ func firewallOf(vm object) object {
 }
 
 func firewallChanges(project string, plan, actual object) object {
-	if isUnknown(plan["firewall"]) {
+	if !isKnown(plan["firewall"]) {
 		return nil
 	}
 	return differing(firewallFields, project, firewallOf(plan), firewallOf(actual))
@@ -230,7 +316,7 @@ func (c *change) changeFirewall() {
 	}
 }
 
-func (c *change) changeDisks() {
+func (c *change) changeDisks(rebuild object) {
 	disks, buses := objects(c.plan["disk"]), object{}
 	if findDisk(c.plan["disk"], rootDisk) == nil && findDisk(c.actual["disk"], rootDisk) != nil {
 		disks = slices.Concat([]object{{"name": rootDisk, "pool": c.plan["pool"]}}, disks)
@@ -238,7 +324,9 @@ func (c *change) changeDisks() {
 	for _, disk := range disks {
 		name, actual := strings.TrimSpace(as[string](disk["name"])), findDisk(c.actual["disk"], disk["name"])
 		changed := func(names ...string) object { return differing(diskFields, "", disk, actual, names...) }
-		if actual == nil {
+		if name == "" {
+			continue // Only the apply knows it.
+		} else if actual == nil {
 			members := changed("size", "pool", "bus")
 			if rootBus := valueOf(diskFields, findDisk(c.plan["disk"], rootDisk), "bus"); members["bus"] == nil && rootBus != nil {
 				members["bus"] = rootBus // The root disk gets it only with the edit.
@@ -249,7 +337,9 @@ func (c *change) changeDisks() {
 			if members := changed("pool"); len(members) > 0 {
 				queueTask(c, api.OpVmDiskMove, withMembers(api.VmDiskMoveParams{VM: c.id, Disk: name}, members))
 			}
-			if members := changed("size"); len(members) > 0 {
+			if size := valueOf(diskFields, disk, "size"); rebuild != nil && isRoot(disk) && len(changed("size")) > 0 {
+				rebuild["disk_bytes"] = size
+			} else if members := changed("size"); len(members) > 0 {
 				queueTask(c, api.OpVmDiskResize, withMembers(api.VmDiskResizeParams{VM: c.id, Disk: name}, members))
 			}
 			if bus := changed("bus")["bus"]; bus != nil {
@@ -263,6 +353,9 @@ func (c *change) changeDisks() {
 }
 
 func (c *change) changeISOs() {
+	if !isKnown(c.plan["isos"]) {
+		return
+	}
 	padded := func(vm object) []any {
 		return slices.Concat(as[[]any](isoList.value(vm["isos"])), slices.Repeat([]any{emptyDrive}, len(drives)))
 	}
@@ -280,16 +373,24 @@ func (c *change) changeISOs() {
 // withImpliedNIC returns the plan as converge takes it: its NICs are nil if they stay as they are.
 // When the last block is removed, the VM gets the NIC that a new VM would.
 func (r *remote) withImpliedNIC(ctx context.Context, plan, state object) (object, error) {
-	if len(objects(plan["nic"])) > 0 {
+	isOpen := hasOpenNICs(plan)
+	if len(objects(plan["nic"])) > 0 && !isOpen {
 		return plan, nil
 	}
 	plan = maps.Clone(plan)
-	if plan["nic"] = nil; len(objects(state["nic"])) == 0 {
+	if plan["nic"] = nil; isOpen || len(objects(state["nic"])) == 0 {
 		return plan, nil
 	}
 	network, err := r.impliedNetwork(ctx)
 	plan["nic"] = []any{object{"network": network, "anti_spoofing": true, "trunk": ""}}
 	return plan, err
+}
+
+// hasOpenNICs says whether only the apply knows in which networks the VM is.
+func hasOpenNICs(plan object) bool {
+	return isUnknown(plan["nic"]) || slices.ContainsFunc(objects(plan["nic"]), func(nic object) bool {
+		return nic == nil || isUnknown(nic["network"]) || isUnknown(nic["bridge"])
+	})
 }
 
 // impliedNetwork returns the project's default network, or else one that is shared with it, or else user.

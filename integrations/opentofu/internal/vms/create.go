@@ -22,7 +22,7 @@ const maxCreations = 3
 func createRequest(plan object) object {
 	members := differing(slices.Concat(origins, editable, settings), "", plan, nil)
 	maps.DeleteFunc(members, func(_ string, value any) bool { return value == "" || equal(value, none) })
-	members["name"] = spelling.Short(strings.TrimSpace(as[string](plan["name"])))
+	members["name"] = shortName(plan)
 	if pool := poolName.value(plan["pool"]); pool != nil {
 		members["pool"] = pool
 	}
@@ -152,14 +152,4 @@ func (r *remote) find(ctx context.Context, project, reference string, options ..
 		return nil, nil
 	}
 	return &vm, err
-}
-
-// locate reads the VM of a state, and says whether it exists.
-func (r *remote) locate(ctx context.Context, state object) (bool, error) {
-	r.id = as[string](state["id"])
-	err := r.read(ctx)
-	if client.IsMissing(err, "vm") {
-		return false, nil
-	}
-	return err == nil, err
 }

@@ -2,6 +2,7 @@ package vms
 
 import (
 	"slices"
+	"strings"
 
 	"novacron.internal/provider/internal/spelling"
 )
@@ -27,7 +28,7 @@ const (
 	running     = "running"
 	stopped     = "stopped"
 	keptNote    = " Omitted: an existing VM keeps it."
-	fixedNote   = " A change replaces the VM." + keptNote
+	fixedNote   = " A change replaces the VM, or rebuilds it with rebuild = true." + keptNote
 )
 
 var (
@@ -41,7 +42,7 @@ var (
 		{name: "force_stop", kind: flag, standard: false, description: "Whether a stop or restart powers off a guest that has not shut down in time. Destroying always does. Default: false."},
 		{name: "wait_for_address", kind: flag, standard: false, description: "Whether an apply waits until a running VM has an IP address. Default: false."},
 		{name: "address_timeout", kind: duration, standard: int64(300), description: "How long to wait for the address. Default: 5m."},
-		{name: "rebuild", kind: flag, standard: false, description: "Whether a change of image, ssh_keys or user_data rebuilds the VM instead of replacing it. It keeps its id, addresses and data disks; its root disk goes to the trash, and a running guest is stopped for that. Default: false."},
+		{name: "rebuild", kind: flag, standard: false, description: "Whether a change of image, kernel, initrd, ssh_keys or user_data rebuilds the VM instead of replacing it. It keeps its id, addresses and data disks; its root disk goes to the trash, and a running guest is stopped for that. Default: false."},
 		{name: "discard_disks", kind: setOf(diskName, 64), standard: none, description: "The data disks that this VM may lose although the provider has keep_data_disks. To destroy the VM, apply this first."},
 	}
 
@@ -154,6 +155,8 @@ func findDisk(disks any, name any) object {
 	}
 	return nil
 }
+
+func shortName(vm object) string { return spelling.Short(strings.TrimSpace(as[string](vm["name"]))) }
 
 func isRoot(disk object) bool { return lower(as[string](disk["name"])) == rootDisk }
 

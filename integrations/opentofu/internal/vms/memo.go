@@ -26,6 +26,10 @@ type memo struct {
 	Drives   []string `json:"drives,omitempty"`
 	// ImpliedNetwork is that of the NIC that the VM has without a block.
 	ImpliedNetwork string `json:"implied_network,omitempty"`
+	ImpliedNIC     object `json:"implied_nic,omitempty"`
+	// Adopted are the attributes whose value an import or an administrator has brought, and that the
+	// configuration has not set since. It cannot take them back by omitting them.
+	Adopted []string `json:"adopted,omitempty"`
 	// Shared has the names that a short one has meant, which may be another project's: those of
 	// the images by their attributes, and those of the networks by the NICs' MAC addresses.
 	Shared map[string]string `json:"shared,omitempty"`
@@ -67,9 +71,26 @@ func (m *memo) mayBe(attribute string, reference any) bool {
 	return isImported && namesContent(text) && (hash == "" || idPattern.MatchString(text))
 }
 
+// adopt notes those of the attributes that the guest or a safeguard may depend on.
+func (m *memo) adopt(vm object, names ...string) {
+	for _, name := range names {
+		if f := fieldOf(settings, name); !equal(vm[name], f.kind.write(f.standard)) && !slices.Contains(m.Adopted, name) {
+			m.Adopted = append(m.Adopted, name)
+		}
+	}
+}
+
+// allNICs returns the state's NICs, or the one without a block.
+func (m *memo) allNICs(state object) []object {
+	if nics := objects(state["nic"]); len(nics) > 0 || m.ImpliedNIC == nil {
+		return nics
+	}
+	return []object{m.ImpliedNIC}
+}
+
 // exactNICs returns the state's NICs with the names of the networks that they are really in.
 func (m *memo) exactNICs(state object) (nics []object) {
-	for _, nic := range objects(state["nic"]) {
+	for _, nic := range m.allNICs(state) {
 		exact := maps.Clone(nic)
 		if name, found := m.Shared[as[string](macAddress.value(nic["mac"]))]; found {
 			exact["network"] = name

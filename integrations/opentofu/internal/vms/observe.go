@@ -26,11 +26,22 @@ type remote struct {
 	basis object
 	// peerNames are the current names of the VMs that the configuration names otherwise.
 	peerNames map[string]string
+	// movedTo is the project of a dry run's VM, if its view does not say so.
+	movedTo   string
+	isRebuilt bool
 	// warnings are those of the tasks.
 	warnings []string
 }
 
 func (r *remote) project() string { return spelling.ProjectOf(r.view.Name) }
+
+// scope is the project of the next dry run. That of a new VM may be left to the node.
+func (r *remote) scope() client.Option {
+	if r.movedTo != "" || r.view.ID == "" {
+		return client.InProject(r.movedTo)
+	}
+	return client.InProject(r.project())
+}
 
 func (r *remote) read(ctx context.Context) error {
 	view, err := client.Call(ctx, r.client, api.OpVmRead, api.VmReadParams{VM: r.id}, client.ETag(&r.etag))
@@ -301,12 +312,13 @@ func (r *remote) firewallState(members, earlier object) any {
 // exchanged by hand stays, and so shows in the plan.
 func (m *memo) hideImplied(whole, earlier object) object {
 	state := maps.Clone(whole)
+	m.ImpliedNIC = nil
 	if findDisk(earlier["disk"], rootDisk) == nil {
 		state["disk"] = slices.DeleteFunc(slices.Clone(as[[]any](whole["disk"])), func(disk any) bool { return isRoot(as[object](disk)) })
 	}
 	if nics := objects(whole["nic"]); len(objects(earlier["nic"])) == 0 && len(nics) == 1 && nics[0]["anti_spoofing"] == true {
 		if network := as[string](nics[0]["network"]); m.ImpliedNetwork == "" || spelling.Short(network) == m.ImpliedNetwork {
-			state["nic"], m.ImpliedNetwork = none, spelling.Short(network)
+			state["nic"], m.ImpliedNetwork, m.ImpliedNIC = none, spelling.Short(network), nics[0]
 		}
 	}
 	return state

@@ -104,9 +104,13 @@ func (r *remote) withPeerNames(members object) object {
 // isBehind says whether the node has refused a rule's peer that exists. It looks for one in its copy
 // of the cluster's records, which a VM that was just created on another node has yet to reach.
 func (r *remote) isBehind(err error) bool {
+	return client.IsMissing(err, "vm") && r.namesKnownPeer(err.Error())
+}
+
+func (r *remote) namesKnownPeer(refusal string) bool {
 	for text, name := range r.peerNames {
 		for _, sent := range []string{text, name} {
-			if client.IsMissing(err, "vm") && strings.Contains(lower(err.Error()), lower(sent)+saysNoPeer) {
+			if strings.Contains(lower(refusal), lower(sent)+saysNoPeer) {
 				return true
 			}
 		}

@@ -18,37 +18,60 @@ import (
 // pairs blocks by position, which would give a NIC the MAC address of its removed neighbour.
 func (v vmResource) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse) {
 	config, state := vmOf(req.Config.Raw), vmOf(req.State.Raw)
+	j := newJudge(v.session, &resp.Diagnostics, config)
 	if req.Plan.Raw.IsNull() {
-		refuseIfProtected(&resp.Diagnostics, state, "destroy")
+		j.destruction(ctx, state)
 		return
 	}
-	memo := loadMemo(ctx, req.Private)
-	plan := planVM(config, state, memo)
+	memo := &memo{}
+	if state != nil { // Otherwise it is that of the VM which this one replaces.
+		memo = loadMemo(ctx, req.Private)
+	}
+	plan, next := planVM(config, state, memo), succession{ID: as[string](state["id"])}
+	changed := changedOrigins(plan, state, memo)
+	switch {
+	case state == nil:
+		if checkNew(&resp.Diagnostics, plan, config); !resp.Diagnostics.HasError() {
+			next = j.creation(ctx, plan, loadSuccession(ctx, req.Private))
+		}
+	case len(changed) > 0 && isUnknown(plan["rebuild"]):
+		invalid(&resp.Diagnostics, path.Root("rebuild"), "the plan must know whether to rebuild or to replace the VM; use a value that is known before the apply")
+	case len(changed) > 0 && rebuildRequest(plan, changed) == nil:
+		for _, name := range changed {
+			resp.RequiresReplace.Append(path.Root(name))
+		}
+		next = j.plannedReplacement(ctx, state)
+	default:
+		j.update(ctx, plan, state, memo)
+		planRuntime(plan, state, memo)
+	}
+	resp.Diagnostics.Append(next.save(ctx, resp.Private)...)
+	resp.Plan.Raw = fromPlain(req.Plan.Raw.Type(), plan)
+}
+
+// changedOrigins returns the changed attributes that only a rebuild or a replacement can give a VM.
+func changedOrigins(plan, state object, memo *memo) (names []string) {
 	for _, f := range vmFields {
 		// What an import could not read is null, and takes the configuration's word.
 		if f.fixed && state[f.name] != nil && !equal(plan[f.name], state[f.name]) && !memo.mayBe(f.name, plan[f.name]) {
-			resp.RequiresReplace.Append(path.Root(f.name))
+			names = append(names, f.name)
 		}
 	}
-	switch {
-	case state == nil:
-		checkNew(&resp.Diagnostics, plan, config)
-	case len(resp.RequiresReplace) > 0:
-		refuseIfProtected(&resp.Diagnostics, state, "replace")
-	default:
-		var refusals diag.Diagnostics
-		checkChange(&refusals, plan, state, memo)
-		checkNamesakes(ctx, &refusals, v.session.ClientIfKnown(), config, state)
-		for _, refusal := range refusals {
-			// `tofu destroy` makes this plan first, and a change by hand must not stop it.
-			if memo.Applied == fingerprint(config) {
-				refusal = diag.NewWarningDiagnostic(refusal.Summary(), refusal.Detail())
-			}
-			resp.Diagnostics.Append(refusal)
-		}
-		planRuntime(plan, state)
+	return names
+}
+
+// rebuildRequest returns the members of the request that rebuilds the VM, or nil if none is made.
+func rebuildRequest(plan object, changed []string) object {
+	isSetting := func(f field) bool { return slices.Contains(changed, f.name) }
+	if plan["rebuild"] != true || len(changed) == 0 || slices.ContainsFunc(settings, isSetting) {
+		return nil
 	}
-	resp.Plan.Raw = fromPlain(req.Plan.Raw.Type(), plan)
+	members := differing(origins, "", plan, nil, changed...)
+	// The node does not know the image of a restored VM.
+	if image := imageName.value(plan["image"]); as[string](image) != "" {
+		members["image"] = image
+	}
+	return members
 }
 
 // planFields keeps the state's value where the configuration spells it differently, or omits one
@@ -80,6 +103,11 @@ func planVM(config, state object, memo *memo) object {
 		// The state of release 290191266 lacks the later options, which is no reason for an update.
 		if state != nil && state[f.name] == nil && config[f.name] == nil {
 			plan[f.name] = nil
+		}
+	}
+	for _, name := range memo.Adopted {
+		if config[name] == nil {
+			plan[name] = state[name]
 		}
 	}
 	if state["initial_node"] != nil {
@@ -212,7 +240,7 @@ func vmDefaults(config, state object) object {
 		defaults["project"] = unknown
 	}
 	defaults["pool"] = findDisk(config["disk"], rootDisk)["pool"]
-	if isUnknown(config["disk"]) || slices.ContainsFunc(objects(config["disk"]), func(disk object) bool { return !isSet(disk["name"]) }) {
+	if hasOpenDisks(config) {
 		defaults["pool"] = unknown
 	}
 	return defaults
@@ -237,27 +265,53 @@ func policyDefaults(config, state object) object {
 	return defaults
 }
 
+// calm are the attributes whose change never stops a guest.
+var calm = []string{
+	"pool", "tags", "description", "protect", "restart", "autostart", "after", "ready", "near", "away_from", "where",
+	"network_rate", "balancing", "on_node_loss", "replicate", "on_host_shutdown", "firewall", "timeouts",
+}
+
 // planRuntime makes unknown what the update may change, and no more: others depend on the addresses.
-func planRuntime(plan, state object) {
+func planRuntime(plan, state object, memo *memo) {
 	mayRestart := plan["allow_restart"] != false
-	if equal(plan, state) && !(mayRestart && state["restart_needed"] == true) {
+	isDue := mayRestart && state["restart_needed"] == true
+	if equal(plan, state) && !isDue {
 		return
 	}
-	plan["restart_needed"], plan["status"] = unknown, unknown
-	awaited := plan["wait_for_address"] != false && len(as[[]any](state["addresses"])) == 0
-	isReserved := len(objects(state["nic"])) > 0 && !slices.ContainsFunc(objects(state["nic"]), func(nic object) bool {
-		return nic["kind"] == "lan" || nic["kind"] == "bridge"
+	isCalm := !isDue && state["status"] != "unknown"
+	for name := range plan {
+		isCalm = isCalm && (equal(plan[name], state[name]) || isOption(name) || slices.Contains(calm, name))
+	}
+	if !isCalm {
+		plan["restart_needed"], plan["status"] = unknown, unknown
+	}
+	nics := memo.allNICs(state)
+	isReserved := len(nics) > 0 && !slices.ContainsFunc(nics, func(nic object) bool {
+		return nic["kind"] == "bridge" || (nic["kind"] == "lan" && len(as[[]any](nic["ips"])) == 0)
 	})
-	if awaited || !equal(plan["nic"], state["nic"]) || (!isReserved && (mayRestart || plan["state"] != state["state"])) {
+	isAwaited := plan["wait_for_address"] != false && len(as[[]any](state["addresses"])) == 0 && plan["state"] != stopped
+	// A rebuilt guest has the same MAC addresses, and so gets the same leases.
+	mayBoot := plan["state"] != state["state"] ||
+		(mayRestart && !isCalm && plan["state"] != stopped && rebuildRequest(plan, changedOrigins(plan, state, memo)) == nil)
+	if isAwaited || !keepsAddresses(plan, state, nics) || (!isReserved && mayBoot) {
 		plan["addresses"] = unknown
 	}
 }
 
-func refuseIfProtected(found *diag.Diagnostics, state object, verb string) {
-	if state["protect"] == true {
-		found.AddError(fmt.Sprintf("Cannot %s VM %s", verb, state["name"]),
-			"The VM is protected.\n\nWhat to do: set protect = false and apply that first.")
+// keepsAddresses says whether the VM stays in its networks, with its IP and MAC addresses.
+func keepsAddresses(plan, state object, actual []object) bool {
+	wanted := objects(plan["nic"])
+	if equal(plan["nic"], state["nic"]) {
+		return true
 	}
+	pairs, others := pairNICs(as[string](state["project"]), wanted, actual)
+	for i, nic := range wanted {
+		// A NIC that moves to a namesake of its network has no name yet.
+		if pairs[i] == nil || isUnknown(nic["name"]) || !isKnown(nic["ips"]) || !isKnown(nic["mac"]) || len(nicChanges(nic, pairs[i], "ips", "mac")) > 0 {
+			return false
+		}
+	}
+	return len(wanted) > 0 && len(others) == 0
 }
 
 func checkNew(found *diag.Diagnostics, plan, config object) {
@@ -280,20 +334,11 @@ func checkNew(found *diag.Diagnostics, plan, config object) {
 	}
 }
 
-// checkChange refuses what cannot be done in place.
+// checkChange refuses what no request can ask for, and a stop that the configuration does not allow.
 func checkChange(found *diag.Diagnostics, plan, state object, memo *memo) {
 	actual := memo.withRoot(state)
 	refuse := func(at, format string, arguments ...any) {
 		found.AddAttributeError(path.Root(at), fmt.Sprintf("Cannot change VM %s", actual["name"]), fmt.Sprintf(format, arguments...))
-	}
-	for _, disk := range objects(plan["disk"]) {
-		earlier := findDisk(actual["disk"], disk["name"])
-		if size := valueOf(diskFields, disk, "size"); size != nil && as[int64](size) < as[int64](valueOf(diskFields, earlier, "size")) {
-			refuse("disk", "The disk %s cannot shrink from %s to %s.\n\nWhat to do: set its size to %[2]s or more. To start again with empty disks, use `tofu taint`.", disk["name"], earlier["size"], disk["size"])
-		}
-	}
-	if removed := removedDisks(plan, actual); len(removed) > 0 && plan["protect"] == true {
-		refuse("disk", "The disk %s cannot be removed, because the VM is protected.\n\nWhat to do: list the disk, or set protect = false.", removed[0]["name"])
 	}
 	pairs, _ := pairNICs(as[string](actual["project"]), objects(plan["nic"]), objects(actual["nic"]))
 	for i, nic := range objects(plan["nic"]) {
@@ -306,16 +351,27 @@ func checkChange(found *diag.Diagnostics, plan, state object, memo *memo) {
 	if (len(objects(state["nic"])) > 0 || memo.ImpliedNetwork == userNetwork) && wouldBeUnfiltered(plan, actual) {
 		reasons = append(reasons, unfilteredReason)
 	}
-	if len(reasons) > 0 && valueOf(runtime, actual, "state") == running && valueOf(runtime, plan, "state") == running && plan["allow_restart"] == false {
+	isRebuilt := rebuildRequest(plan, changedOrigins(plan, state, memo)) != nil
+	if len(reasons) > 0 && !isRebuilt && valueOf(runtime, actual, "state") == running && valueOf(runtime, plan, "state") == running && plan["allow_restart"] == false {
 		refuse("allow_restart", "The VM is running, and must be stopped for: %s.\n\nWhat to do: set allow_restart = true, or state = \"stopped\".", strings.Join(reasons, ", "))
 	}
 }
 
+// hasOpenDisks says whether only the apply knows which disks the VM has.
+func hasOpenDisks(plan object) bool {
+	return isUnknown(plan["disk"]) || slices.ContainsFunc(objects(plan["disk"]), func(disk object) bool { return !isSet(disk["name"]) })
+}
+
 // removedDisks is empty while a disk's name is unknown.
-func removedDisks(plan, actual object) (removed []object) {
-	if isUnknown(plan["disk"]) || slices.ContainsFunc(objects(plan["disk"]), func(disk object) bool { return !isSet(disk["name"]) }) {
+func removedDisks(plan, actual object) []object {
+	if hasOpenDisks(plan) {
 		return nil
 	}
+	return unlistedDisks(plan, actual)
+}
+
+// unlistedDisks returns the data disks that the plan does not name.
+func unlistedDisks(plan, actual object) (removed []object) {
 	for _, disk := range objects(actual["disk"]) {
 		if !isRoot(disk) && findDisk(plan["disk"], disk["name"]) == nil {
 			removed = append(removed, disk)

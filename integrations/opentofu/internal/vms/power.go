@@ -10,6 +10,7 @@ import (
 
 	"novacron.internal/provider/internal/api"
 	"novacron.internal/provider/internal/client"
+	"novacron.internal/provider/internal/plans"
 )
 
 const (
@@ -38,10 +39,25 @@ func (r *remote) start(ctx context.Context) error {
 	return runTask(ctx, r, api.OpVmStart, api.VmStartParams{VM: r.id})
 }
 
+func (r *remote) startDryRun() plans.Step {
+	return plans.NewStep(api.OpVmStart, api.VmStartParams{VM: r.id}, r.scope())
+}
+
+func (r *remote) stopParams(vm object) api.VmStopParams {
+	params := api.VmStopParams{VM: r.id}
+	if seconds := valueOf(options, vm, "shutdown_timeout"); seconds != nil {
+		params.Timeout = new(float64(as[int64](seconds)))
+	}
+	return params
+}
+
+func (r *remote) stopDryRun(vm object) plans.Step {
+	return plans.NewStep(api.OpVmStop, r.stopParams(vm), client.InProject(r.project()))
+}
+
 // stop shuts the guest down. With force, it powers off one that takes too long.
 func (r *remote) stop(ctx context.Context, vm object, force bool) error {
-	seconds := float64(as[int64](valueOf(options, vm, "shutdown_timeout")))
-	err := runTask(ctx, r, api.OpVmStop, api.VmStopParams{VM: r.id, Timeout: &seconds})
+	err := runTask(ctx, r, api.OpVmStop, r.stopParams(vm))
 	failure, _ := errors.AsType[*client.Error](err)
 	if failure == nil || failure.Code != "vm.unresponsive" || failure.Task == "" {
 		return err

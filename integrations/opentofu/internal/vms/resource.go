@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -100,7 +101,10 @@ func (v vmResource) Create(ctx context.Context, req resource.CreateRequest, resp
 		return
 	}
 	plan = resolvedOrigins(plan)
-	err := r.create(ctx, plan)
+	err := r.checkNoCopy(ctx, plan)
+	if err == nil {
+		err = r.create(ctx, plan)
+	}
 	if err == nil {
 		err = r.complete(ctx, plan)
 	}
@@ -130,8 +134,29 @@ func (r *remote) complete(ctx context.Context, plan object) error {
 	if err != nil {
 		return err
 	}
+	c, err := r.completion(ctx, plan, actual)
+	if err != nil {
+		return err
+	}
+	return c.apply(ctx)
+}
+
+func (r *remote) completion(ctx context.Context, plan, actual object) (*change, error) {
 	wanted, _ := r.withImpliedNIC(ctx, plan, nil) // Without a state, it asks nothing.
-	return r.converge(ctx, wanted, actual, as[string](valueOf(runtime, plan, "state")))
+	return r.prepare(wanted, actual, nil, as[string](valueOf(runtime, plan, "state")))
+}
+
+// update returns the change from a state, whose VM has been read, to a plan.
+func (r *remote) update(ctx context.Context, plan, state, actual, rebuild object) (*change, error) {
+	power := as[string](valueOf(runtime, plan, "state"))
+	if plan["state"] == state["state"] || power == "" {
+		power = r.powerState() // The plan has shown no start or stop.
+	}
+	wanted, err := r.withImpliedNIC(ctx, plan, state)
+	if err != nil {
+		return nil, err
+	}
+	return r.prepare(wanted, actual, rebuild, power)
 }
 
 func (v vmResource) Read(ctx context.Context, req resource.ReadRequest, resp *resource.ReadResponse) {
@@ -142,6 +167,12 @@ func (v vmResource) Read(ctx context.Context, req resource.ReadRequest, resp *re
 	exists, err := r.locate(ctx, state)
 	if err == nil && !exists {
 		resp.State.RemoveResource(ctx)
+		return
+	}
+	noteManaged(v.session.Plans(), state)
+	if away, isAway := errors.AsType[*elsewhere](err); isAway {
+		resp.Diagnostics.AddWarning(fmt.Sprintf("VM %s is elsewhere", state["name"]),
+			fmt.Sprintf("It stays in the state, and the plan assumes that it is unchanged: %s.\n\nWhat to do: %s.", away, away.remedy))
 		return
 	}
 	var whole object
@@ -156,6 +187,10 @@ func (v vmResource) Read(ctx context.Context, req resource.ReadRequest, resp *re
 		state["status"] = "unknown"
 		r.store(ctx, state, &resp.State, resp.Private, &resp.Diagnostics)
 	} else if !frame.Failed(&resp.Diagnostics, err, "Cannot read VM %s", state["name"]) {
+		noteManaged(v.session.Plans(), whole)
+		if state["protect"] != true {
+			r.memo.adopt(whole, "protect")
+		}
 		r.store(ctx, r.memo.hideImplied(whole, state), &resp.State, resp.Private, &resp.Diagnostics)
 	}
 }
@@ -169,25 +204,34 @@ func (v vmResource) Update(ctx context.Context, req resource.UpdateRequest, resp
 	if checkChange(&resp.Diagnostics, plan, state, r.memo); resp.Diagnostics.HasError() {
 		return
 	}
+	// Reading changes the memo.
+	changed := changedOrigins(plan, state, r.memo)
+	rebuild := rebuildRequest(plan, changed)
 	actual, err := r.readUnchanged(ctx, plan, state)
+	var c *change
+	if err == nil {
+		c, err = r.update(ctx, plan, state, actual, rebuild)
+	}
 	if frame.Failed(&resp.Diagnostics, err, "Cannot change VM %s", state["name"]) {
 		return
 	}
-	power := as[string](valueOf(runtime, plan, "state"))
-	if plan["state"] == state["state"] {
-		power = r.powerState() // The plan has shown no start or stop.
+	config := vmOf(req.Config.Raw)
+	if !newJudge(v.session, &resp.Diagnostics, config).admitsChange(ctx, c, rebuild != nil) {
+		return
 	}
-	wanted, err := r.withImpliedNIC(ctx, plan, state)
-	if err == nil {
-		err = r.converge(ctx, wanted, actual, power)
-	}
+	err = c.apply(ctx)
 	r.memo.ImpliedNetwork = ""
 	after, err := r.finish(ctx, plan, state, err)
 	if frame.Failed(&resp.Diagnostics, err, "Cannot change VM %s", state["name"]) && len(objects(plan["nic"])) == 0 {
 		after["nic"] = state["nic"] // so that the next plan still removes them
 	}
 	if err == nil {
-		r.memo.Applied = fingerprint(vmOf(req.Config.Raw))
+		r.memo.Applied = fingerprint(config)
+		r.memo.Adopted = slices.DeleteFunc(r.memo.Adopted, func(name string) bool { return config[name] != nil })
+	} else if !r.isRebuilt {
+		for _, name := range changed {
+			after[name] = state[name] // No read shows them, and the next plan must still rebuild.
+		}
 	}
 	for name := range r.memo.Hashes {
 		if !equal(after[name], state[name]) {
@@ -205,10 +249,12 @@ func (v vmResource) Delete(ctx context.Context, req resource.DeleteRequest, resp
 	if resp.Diagnostics.HasError() {
 		return
 	}
+	next := loadSuccession(ctx, req.Private)
+	resp.Diagnostics.Append(succession{}.save(ctx, resp.Private)...) // It would stay in the state after an error.
 	exists, err := r.locate(ctx, state)
 	if exists {
 		// Before the shutdown, since the node would refuse only the deletion.
-		if refuseIfProtected(&resp.Diagnostics, object{"name": state["name"], "protect": valueOr(r.view.Protect, false)}, "destroy"); resp.Diagnostics.HasError() {
+		if !newJudge(v.session, &resp.Diagnostics, nil).admitsDeletion(ctx, r.view, state, next) {
 			return
 		}
 		err = r.destroy(ctx, state)

@@ -29,7 +29,7 @@ func (r *remote) readUnchanged(ctx context.Context, plan, state object) (object,
 	r.basis = state
 	planned := sighting{state, r.memo.Shown}
 	if err := r.read(ctx); err != nil {
-		return nil, err
+		return nil, r.whereabouts(ctx, state, err)
 	} else if err := r.checkReachable(); err != nil {
 		return nil, err
 	}

@@ -102,6 +102,14 @@ func refreshedFan(t *testing.T, meanwhile func(*fanNode, int) bool) (*fanNode, *
 	return n, r, state
 }
 
+func converge(t *testing.T, r *remote, plan, actual object, power string) error {
+	c, err := r.prepare(plan, actual, nil, power)
+	if err != nil {
+		return err
+	}
+	return c.apply(t.Context())
+}
+
 // applyToFan applies an edit and a start. The node sees afterPlan first.
 func applyToFan(t *testing.T, afterPlan func(*fanNode), meanwhile func(*fanNode, int) bool) (*fanNode, error) {
 	n, r, state := refreshedFan(t, meanwhile)
@@ -111,7 +119,7 @@ func applyToFan(t *testing.T, afterPlan func(*fanNode), meanwhile func(*fanNode,
 	plan := with(state, object{"cpus": int64(2), "away_from": none, "firewall": unknown})
 	actual, err := r.readUnchanged(t.Context(), plan, state)
 	if err == nil {
-		err = r.converge(t.Context(), plan, actual, running)
+		err = converge(t, r, plan, actual, running)
 	}
 	return n, err
 }
@@ -171,7 +179,7 @@ func TestARuleFollowsAReplacementOfWhichTheNodeHearsLate(t *testing.T) {
 	state := with(plan, object{"firewall": with(as[object](plan["firewall"]), object{"rules": rules})})
 	actual, err := r.readUnchanged(t.Context(), plan, state)
 	if err == nil {
-		err = r.converge(t.Context(), plan, actual, stopped)
+		err = converge(t, r, plan, actual, stopped)
 	}
 	if err != nil || !strings.Contains(n.sentRules, twinID) {
 		t.Errorf("sent %q, with %v", n.sentRules, err)
