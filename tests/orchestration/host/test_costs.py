@@ -81,6 +81,11 @@ def cases(vm):
             {"disk": disk},
             "the disk keeps 8 MiB in pool local until it is purged from the trash",
         ),
+        (
+            "vm.rebuild",
+            {"request": {"vm": vm.id}},
+            "the former root disk keeps 8 MiB in pool local until it is purged from the trash",
+        ),
         ("vm.delete", {}, ""),
         (
             "vm.delete",

@@ -147,7 +147,9 @@ class Rebuilds:
         if root.image in known:
             return root.image
         media = (vm.kernel, *(drive.image for drive in cdrom_drives(vm)))
-        if root.image is None and vm.image in {known[id].name for id in media if id in known}:
+        if root.image is None and any(
+            known[id].name == vm.image for id in media if id and id in known
+        ):
             return None
         # A restore from a backup, or a move to another pool, leaves only the image's name.
         why = "the VM was not created from a disk image"
