@@ -55,7 +55,7 @@ STEP_BYTES: Final = 4096
 IDLE_SECONDS: Final = 900.0
 CALL_SECONDS: Final = hang_timeout(10.0)
 """No further step is begun after this, so that the call ends within the request's time limit."""
-_FREEING_DISK_QUOTA: Final = ("image.delete", "cluster.image.delete", "plan.trash.purge")
+_FREEING_DISK_QUOTA: Final = ("image.delete", "plan.cluster.image.delete", "plan.trash.purge")
 _NAMING_VMS: Final = ("after", "near", "away_from", "rules", "vms")
 _NAMING_IMAGES: Final = ("image", "iso", "extra_isos", "kernel", "initrd", "images")
 
@@ -153,8 +153,9 @@ class Sequences(Group):
     async def _plan_step(self, sequence: _Sequence, caller: Caller, step: Step) -> responses.Plan:
         try:
             call = self._authorize(caller, step)
-            if call.operation.name == "image.import":
-                name = step.body.get("name") or stored_name(str(step.body.get("url", "")))
+            if call.operation.name in ("image.import", "image.upload"):
+                given = dict(parse_qsl(step.path.partition("?")[2])) | step.body
+                name = given.get("name") or stored_name(str(given.get("url", "")))
                 sequence.images.add(call.full(name))
                 return unknown_plan("an image is checked only when it is imported")
             sequence.frees_disk_quota |= call.operation.name in _FREEING_DISK_QUOTA
@@ -204,7 +205,12 @@ class Sequences(Group):
         if plan["refusal"] and (
             others := _naming(body, _NAMING_VMS, lambda name: bool(claims.find(call.full(name))))
         ):
-            plan = await self._try(sequence, caller, call, _without(body, others))
+            body = _without(body, others) | _untouched_vms(claims, call, body)
+            if "vms" in others and not (body["vms"] or body.get("tags")):
+                return unknown_plan("it covers only VMs that an earlier step creates or changes")
+            plan = await self._try(sequence, caller, call, body)
+            if "vms" in others:  # Those that were left out would seem to lose their cover.
+                plan["effects"] = [one for one in plan["effects"] if one["vm_id"] not in claims.vms]
             unknown += [
                 f"{field} was not checked: it names a VM that an earlier step creates or changes"
                 for field in others
@@ -226,6 +232,9 @@ class Sequences(Group):
         assumptions = sequence.claims.assumptions_for(vm, is_settled=sequence.is_settled)
         if call.operation.name in ("plan.vm.delete", "plan.vm.stop"):
             assumptions = assumptions.model_copy(update={"released": set()})  # They claim nothing.
+        elif call.operation.name == "plan.cluster.image.delete":
+            assumptions.images = sequence.claims.images
+            assumptions.trashed_images = sequence.claims.trashed_images
         trial = Trial(assumptions, self._orchestration.context.own.id)
         state = {"caller": caller, "deadline": trio.CancelScope()}
         try:
@@ -298,6 +307,13 @@ def _naming(
         return isinstance(value, str) and is_meant(value)
 
     return [field for field in fields if has_name(body.get(field))]
+
+
+def _untouched_vms(claims: Claims, call: _Call, body: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the member ``vms`` of a schedule or protection, without those of earlier steps."""
+    if not isinstance(named := body.get("vms"), list):
+        return {"vms": named} if "vms" in body else {}
+    return {"vms": [one for one in named if not claims.find(call.full(one))]}
 
 
 def _without(body: Mapping[str, Any], fields: list[str]) -> dict[str, Any]:

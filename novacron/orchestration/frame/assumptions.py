@@ -58,6 +58,10 @@ class Assumptions(BaseModel):
     """The same for the vCPUs and memory of the other VMs that run, by the id of their node."""
     nics: dict[str, int] = Field(default_factory=dict)
     """The same for the number of NICs, by network."""
+    images: dict[str, set[str]] = Field(default_factory=dict)
+    """Only for an image's deletion: the ids that each changed VM needs, by its names."""
+    trashed_images: dict[str, set[str]] = Field(default_factory=dict)
+    """The same for what the steps move to the trash."""
     is_settled: bool = False
     """Whether a step has already waited for what was freed a moment ago."""
 

@@ -3,6 +3,7 @@
 import gzip
 import hashlib
 import re
+import shutil
 import subprocess
 import urllib.error
 from typing import get_args
@@ -269,14 +270,14 @@ def test_an_image_purges_only_its_own_trash_and_only_if_told(cluster, tofu):
     file.write_bytes(disk("newer"))
     said = tofu.fails(command="plan")
     assert "Cannot replace image default_gold" in said
-    assert "It is in use by two." in said
+    assert "is in use by two (node-c)" in said
     file.write_bytes(disk("gold"))
 
     purging = resource("image.gold", file='"gold.raw"', purge_trash="true")
     tofu.apply(purging + network)
-    assert "purges only when nothing else is in the way" in tofu.fails(command="destroy")
+    assert "is in use by two (node-c)" in tofu.fails(command="destroy")
     assert trash(cluster) == before
-    assert not exists(cluster, "networks/near")
+    assert exists(cluster, "networks/near")
 
     tofu.apply(resource("image.gold", file='"gold.raw"'))
     trash_vm(node_c, "two")
@@ -291,7 +292,7 @@ def test_an_image_purges_only_its_own_trash_and_only_if_told(cluster, tofu):
     assert "would still purge the trash" in tofu.fails(renamed)
     assert trash(cluster) == [*before, "two"]
     tofu.write(purging)
-    tofu.destroy()
+    assert "of VM two on node-c" in tofu.destroy().partition("What it takes to delete image")[2]
     assert trash(cluster) == ["bystander"]
     assert "gold" not in images(cluster)
     # Its network is gone. As the guide says, a new one of that name lets it be restored.
@@ -311,7 +312,7 @@ def test_a_project_purges_only_its_own_trash_and_only_if_told(cluster, tofu):
     for part in "VM brief_one on node-b", "VM brief_two on node-c", "purge_trash = true":
         assert part in said
     renamed = resource("project.brief", name='"other"', purge_trash="true")
-    assert "a rename purges nothing" in tofu.fails(renamed, "plan")
+    assert "not empty: trash of brief_one" in tofu.fails(renamed, "plan")
 
     tofu.apply(resource("project.brief", purge_trash="true"))
     cluster.import_image("stray", "--project", "brief")
@@ -324,6 +325,51 @@ def test_a_project_purges_only_its_own_trash_and_only_if_told(cluster, tofu):
     assert not exists(cluster, "projects/brief")
 
 
+def test_a_plan_refuses_what_is_held_unless_its_holders_go_too(cluster, tofu, member_tofu):
+    (file := tofu.folder / "kernel").write_bytes(disk("kernel"))
+    kernel = resource("image.kernel", file='"kernel"', kind='"boot"')
+    network = resource("network.held", subnets='["10.35.0.0/24"]')
+    vm = """resource "novacron_vm" "holder" {
+      name   = "holder"
+      memory = "64M"
+      state  = "stopped"
+      kernel = novacron_image.kernel.full_name
+      nic { network = novacron_network.held.full_name }
+    }
+    """.replace("nic {", 'disk {\nname = "root"\nsize = "1M"\n}\nnic {')
+    tofu.apply(kernel + network + vm)
+    file.write_bytes(disk("newer kernel"))
+    said = tofu.fails(kernel + network.replace("10.35", "10.36") + vm, "plan")
+    assert "Cannot replace image default_kernel" in said
+    assert "Cannot replace network default_held" in said
+
+    member_tofu.write(kernel + network)
+    shutil.copy(tofu.folder / "terraform.tfstate", member_tofu.folder)
+    said = member_tofu.fails(None, "plan")
+    assert "Cannot read image default_kernel" in said
+    assert "Cannot read network default_held" in said
+
+    create_vm(cluster.first, "stranger", "--disk", "1M", "--network", "held")
+    assert "the network is in use by stranger" in tofu.fails("", "plan")
+    cluster.first.run("vm", "delete", "stranger")
+    said = tofu.fails()
+    assert "the apply stops at this image" in said
+    assert [*tofu.state()] == ["novacron_image.kernel"]
+    [entry] = [one for one in cluster.ask_all("cluster/trash")["entries"] if one["vm"] == "holder"]
+    cluster.first.run("trash", "purge", entry["id"])
+
+
+def test_generated_configurations_are_valid_and_plan_nothing(cluster, tofu):
+    cluster.import_image("found")
+    add_user(cluster, "eve")
+    tofu.apply(grant := resource("grant.eve", user='"eve"', role='"viewer"', project='"default"'))
+    tofu.run("state rm", "novacron_grant.eve")
+    assert "It exists already" in tofu.fails(grant, "plan")
+    wanted = imports(image_found="found", grant_eve="user:eve/default", project_all="default")
+    tofu.write(wanted.replace("  to =", "  provider = novacron\n  to ="))
+    assert "3 to import, 0 to add, 0 to change" in tofu.run("plan", "-generate-config-out=new.tf")
+
+
 def test_a_member_manages_images_and_is_refused_the_rest(cluster, member_tofu):
     cluster.import_image("common")
     cluster.first.run("project", "edit", PROJECT, "--images", "common", "--allow", "user-network")
@@ -332,15 +378,14 @@ def test_a_member_manages_images_and_is_refused_the_rest(cluster, member_tofu):
     own = late + resource("image.common", file="terraform_data.file.output", purge_trash="true")
     member_tofu.apply(own)
     assert images(cluster)["shop_common"]["sha256"] == sha256(disk("own"))
-    closed = {
-        "network shop_mine": resource("network.mine", subnets='["10.33.0.0/24"]'),
-        "project mine": resource("project.mine"),
-        "grant user:bob/shop": resource("grant.mine", user='"bob"', role='"viewer"'),
-        "image shop_remote": resource("image.remote", catalog='"debian/13"'),
-    }
-    said = member_tofu.fails(own + "".join(closed.values()))
-    for name in closed:
-        assert f"Cannot create {name}" in said
+    closed = resource("network.mine", subnets='["10.33.0.0/24"]') + resource("project.mine")
+    said = member_tofu.fails(own + closed, "plan")
+    assert "Cannot create network shop_mine" in said
+    assert "Cannot create project mine" in said
+    closed = resource("grant.mine", user='"bob"', role='"viewer"')
+    said = member_tofu.fails(own + closed + resource("image.remote", catalog='"debian/13"'))
+    assert "Cannot create grant user:bob/shop" in said
+    assert "Cannot create image shop_remote" in said
     create_vm(cluster.nodes[1], "shop_web", "--image", "shop_common")
     trash_vm(cluster.nodes[1], "shop_web")
     member_tofu.destroy()

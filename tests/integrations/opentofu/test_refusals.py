@@ -7,6 +7,7 @@ from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.networks.firewall import _other_project_error
 from novacron.orchestration.nodes.missing import missing_from_timeout
 from novacron.orchestration.projects.administration import _not_empty_error
+from novacron.orchestration.storage.images.deletion import ONLY_TRASH
 from novacron.orchestration.storage.images.local import ImageInUseError
 
 SOURCES = ROOT / "integrations/opentofu/internal"
@@ -23,6 +24,10 @@ def test_the_refusal_of_an_image_tells_of_users_in_other_projects():
     assert words("saysInUse") in own
     assert words("saysOtherProjects") in shared
     assert words("saysOtherProjects") not in own
+
+
+def test_the_plan_of_an_images_deletion_tells_the_trash_from_other_users():
+    assert words("saysOnlyTrash") == ONLY_TRASH
 
 
 def test_the_refusal_of_a_project_keeps_its_kinds_apart():

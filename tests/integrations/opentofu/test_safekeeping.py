@@ -121,7 +121,7 @@ def test_a_schedule_is_created_changed_imported_and_destroyed(cluster, ids, tofu
     tofu.assert_empty_plan(schedule(respelled))
 
     tofu.run("state rm", SCHEDULE)
-    assert "tofu import novacron_backup_schedule.NAME weekly" in tofu.fails()
+    assert "tofu import novacron_backup_schedule.NAME weekly" in tofu.fails(command="plan")
     tofu.import_(SCHEDULE, "weekly")
 
     assert "1 changed" in tofu.apply(schedule('name = "weekly"; all = true; at = "3"'))
@@ -134,7 +134,7 @@ def test_a_schedule_is_created_changed_imported_and_destroyed(cluster, ids, tofu
     assert not schedules(cluster)["weekly"]["paused"]
     cluster.first.run("backup", "schedule", "weekly", "--delete")
     assert "1 added" in tofu.apply()
-    tofu.destroy()
+    assert "db loses its backups by schedule weekly" in tofu.destroy()
     assert not schedules(cluster)
 
 
@@ -179,14 +179,16 @@ def test_a_protection_is_created_changed_imported_and_destroyed(cluster, ids, dr
     tofu.assert_empty_plan(protection(respelled))
 
     tofu.run("state rm", PROTECTION)
-    assert "tofu import novacron_site_protection.NAME dr/main" in tofu.fails()
+    assert "tofu import novacron_site_protection.NAME dr/main" in tofu.fails(command="plan")
     tofu.import_(PROTECTION, "dr/main")
 
     def held():
         return {one["name"]: one for one in dr.ask("site-status")["held"] if one["rounds"]}
 
     wait_until(lambda: held().keys() >= {"db", "web"}, "the first copies", every=0.5)
-    assert "1 changed" in tofu.apply(protection('name = "main"; vms = ["db"]'))
+    said = tofu.apply(protection('name = "main"; vms = ["db"]'))
+    assert "1 changed" in said
+    assert "- web loses" in said.partition("What it takes to change protection dr/main")[2]
     saved = protections(cluster)["main"]
     has(saved, vms=["db"], tags=[], every_seconds=300, keep_seconds=86_400)
     has(saved, limit_bits_per_second=0, pool_map={}, network_map={})
@@ -219,9 +221,18 @@ def test_the_project_of_a_protection(cluster, dr, new_workspace, member_tofu):
 
 def test_a_protection_takes_nothing_from_another(cluster, dr, tofu):
     cluster.first.run("site", "protect", "db", "--to", "dr", "--name", "by-hand")
-    said = tofu.fails(protection('name = "mine"; vms = ["db"]'))
+    wrong = schedule('name = "mine"; vms = ["bd"]; at = "1"')
+    said = tofu.fails(protection('name = "mine"; vms = ["db"]') + wrong, "plan")
     assert "protection by-hand has the VM db" in said
-    assert protections(cluster).keys() == {"by-hand"}
+    assert "Cannot create backup schedule mine" in said
+
+
+def test_generated_configurations_are_valid_and_plan_nothing(cluster, dr, tofu):
+    cluster.first.run("site", "protect", "db", "--to", "dr", "--name", "found")
+    cluster.first.run("backup", "schedule", "found", "--vm", "db", "--at", "1")
+    block = 'import {{\nprovider = novacron\nto = {}\nid = "{}"\n}}\n'
+    tofu.write(block.format(SCHEDULE, "found") + block.format(PROTECTION, "dr/found"))
+    assert "2 to import, 0 to add, 0 to change" in tofu.run("plan", "-generate-config-out=new.tf")
 
 
 def test_what_is_wrong_is_refused_by_the_plan(tofu):

@@ -1,6 +1,7 @@
 package infrastructure
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -8,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/hashicorp/terraform-plugin-framework-validators/resourcevalidator"
+	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-framework/path"
 	"github.com/hashicorp/terraform-plugin-framework/resource"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
@@ -122,15 +124,42 @@ func (m grantModel) revoke(ctx context.Context, c *client.Client, project string
 	return err
 }
 
-func (grant) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse) {
-	if req.State.Raw.IsNull() || req.Plan.Raw.IsNull() {
+// checkNew reads what the creation would be refused for, since the node makes no plan of a grant.
+func (r grant) checkNew(ctx context.Context, m grantModel, diagnostics *diag.Diagnostics) {
+	run, c := r.session.Plans(), r.session.ClientIfKnown()
+	if run.IsSilent() || m.User.IsUnknown() || m.Group.IsUnknown() || m.Project.IsUnknown() {
+		return
+	}
+	reference, err := projectOrDefault(ctx, c, m.Project)
+	if err != nil {
+		return
+	}
+	// The same plan may create or rename the project.
+	in, err := readProject(ctx, c, reference)
+	if err != nil {
+		return
+	}
+	label := m.label(in.Name)
+	if _, err = m.readRole(ctx, c, in.Name); err == nil && run.IsForeign(ctx, "grant", label) {
+		frame.Failed(diagnostics, namesakeError(err, "grant", label), "Cannot create grant %s", label)
+	} else if client.IsMissing(err, "user") {
+		frame.Failed(diagnostics, err, "Cannot create grant %s", label)
+	}
+}
+
+func (r grant) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse) {
+	if req.Plan.Raw.IsNull() {
 		return
 	}
 	var state, config grantModel
-	resp.Diagnostics.Append(req.State.Get(ctx, &state)...)
 	if resp.Diagnostics.Append(req.Config.Get(ctx, &config)...); resp.Diagnostics.HasError() {
 		return
 	}
+	if req.State.Raw.IsNull() {
+		r.checkNew(ctx, config, &resp.Diagnostics)
+		return
+	}
+	resp.Diagnostics.Append(req.State.Get(ctx, &state)...)
 	plan := state
 	plan.User, plan.Group = preferText(strings.ToLower, state.User, config.User), config.Group
 	plan.Role = preferText(strings.ToLower, state.Role, config.Role)
@@ -185,12 +214,13 @@ func (r grant) Read(ctx context.Context, req resource.ReadRequest, resp *resourc
 		role, err = state.readRole(ctx, c, in.Name)
 	}
 	if client.IsMissing(err, "grant", grantParents...) {
-		resp.State.RemoveResource(ctx)
+		forget(ctx, c, resp, "grant", state.label(state.Project.ValueString()), cmp.Or(in.Name, state.Project.ValueString()))
 	} else if !frame.Failed(&resp.Diagnostics, err, "Cannot read grant %s", state.label(state.Project.ValueString())) {
 		if state.ProjectID.IsNull() { // An import by id is followed by a configuration with either.
 			state.Project = types.StringNull()
 		}
 		state.take(in, role)
+		r.session.Plans().NoteManaged("grant", state.label(in.Name))
 		resp.Diagnostics.Append(resp.State.Set(ctx, state)...)
 	}
 }

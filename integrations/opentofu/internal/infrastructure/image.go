@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework-timeouts/resource/timeouts"
-	"github.com/hashicorp/terraform-plugin-framework-validators/resourcevalidator"
 	"github.com/hashicorp/terraform-plugin-framework-validators/stringvalidator"
 	"github.com/hashicorp/terraform-plugin-framework/path"
 	"github.com/hashicorp/terraform-plugin-framework/resource"
@@ -59,7 +58,7 @@ func (image) Schema(ctx context.Context, _ resource.SchemaRequest, resp *resourc
 	name := matching(`[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?`, "use up to 63 letters, digits, dots and -, and give the project in project")
 	notEmpty := []validator.String{stringvalidator.LengthAtLeast(1)}
 	resp.Schema = schema.Schema{
-		Description: "A disk image, ISO or kernel, from a URL, the catalog or a local file. Other content replaces the image. Import it by its name, full name, id or SHA-256.",
+		Description: "A disk image, ISO or kernel, from a URL, the catalog or a local file; an imported one needs none of them. Other content replaces the image. Import it by its name, full name, id or SHA-256.",
 		Blocks:      map[string]schema.Block{"timeouts": frame.TimeoutsBlock(ctx)},
 		Attributes: withIdentity("image", name, map[string]schema.Attribute{
 			"url": schema.StringAttribute{
@@ -67,11 +66,11 @@ func (image) Schema(ctx context.Context, _ resource.SchemaRequest, resp *resourc
 				Description: "The URL from which a node downloads it. Another URL replaces the image, unless only the login differs, or `checksum` is a digest that stays.",
 			},
 			"catalog": schema.StringAttribute{
-				Optional: true, Computed: true, Validators: matching(`[a-z0-9.-]+/[a-z0-9.-]+`, "use a name that `novacron image catalog` lists, such as debian/13").all(),
+				Optional: true, Computed: true, Validators: matching(`([a-z0-9.-]+/[a-z0-9.-]+)?`, "use a name that `novacron image catalog` lists, such as debian/13").all(),
 				Description: "Its name in the catalog, such as debian/13. A newer build there changes nothing.",
 			},
 			"file": schema.StringAttribute{
-				Optional: true, Computed: true, Validators: notEmpty,
+				Optional: true, Computed: true,
 				Description: "A file on the machine that runs OpenTofu, which is uploaded. Each plan reads it, and other content replaces the image.",
 			},
 			"checksum": schema.StringAttribute{
@@ -95,9 +94,12 @@ func (image) Schema(ctx context.Context, _ resource.SchemaRequest, resp *resourc
 	}
 }
 
-func (image) ConfigValidators(context.Context) []resource.ConfigValidator {
-	return []resource.ConfigValidator{
-		resourcevalidator.ExactlyOneOf(path.MatchRoot("url"), path.MatchRoot("catalog"), path.MatchRoot("file")),
+func (image) ValidateConfig(ctx context.Context, req resource.ValidateConfigRequest, resp *resource.ValidateConfigResponse) {
+	var m imageModel
+	resp.Diagnostics.Append(req.Config.Get(ctx, &m)...)
+	origins := slices.DeleteFunc([]types.String{m.URL, m.Catalog, m.File}, func(text types.String) bool { return text.ValueString() == "" })
+	if len(origins) > 1 {
+		resp.Diagnostics.AddError("An image has one origin", "Set only one of url, catalog and file.")
 	}
 }
 
@@ -161,7 +163,7 @@ func (r image) Create(ctx context.Context, req resource.CreateRequest, resp *res
 // send has a node download the image, or uploads it, and waits until it is verified.
 func (m *imageModel) send(ctx context.Context, c *client.Client, name string) error {
 	kind := given(types.StringValue(strings.ToLower(m.Kind.ValueString())))
-	if m.File.IsNull() {
+	if !isGiven(m.File) {
 		address := m.URL.ValueString() + m.Catalog.ValueString()
 		params := api.ImageImportParams{URL: address, Name: &name, Kind: kind, Pool: given(m.Pool), Checksum: given(m.Checksum)}
 		_, err := client.Run(ctx, c, api.OpImageImport, params, everywhere, client.AgainIfCutOff())
@@ -204,7 +206,7 @@ func (r image) Read(ctx context.Context, req resource.ReadRequest, resp *resourc
 	}
 	found, err := readImage(ctx, c, state.ID.ValueString())
 	if client.IsMissing(err, "image", "project") {
-		resp.State.RemoveResource(ctx)
+		forget(ctx, c, resp, "image", state.ID.ValueString(), spelling.ProjectOf(state.ID.ValueString()))
 		return
 	}
 	if err == nil && found.SHA256 != state.SHA256.ValueString() {
@@ -214,6 +216,7 @@ func (r image) Read(ctx context.Context, req resource.ReadRequest, resp *resourc
 	}
 	if !frame.Failed(&resp.Diagnostics, err, "Cannot read image %s", state.ID.ValueString()) {
 		state.take(found)
+		r.session.Plans().NoteManaged("image", state.ID.ValueString())
 		resp.Diagnostics.Append(resp.State.Set(ctx, state)...)
 	}
 }

@@ -37,6 +37,11 @@ type origin struct {
 	FileSHA256 types.String `tfsdk:"file_sha256"`
 }
 
+// isGiven is false also for the empty text that a generated configuration copies from the state.
+func isGiven(text types.String) bool { return text.IsUnknown() || text.ValueString() != "" }
+
+func (o origin) isEmpty() bool { return !isGiven(o.URL) && !isGiven(o.Catalog) && !isGiven(o.File) }
+
 func unrecordedOrigin(ctx context.Context, c *client.Client, found api.ClusterImage) (origin, error) {
 	guess := origin{URL: unrecorded, Catalog: unrecorded, File: unrecorded, Checksum: unrecorded}
 	if !strings.Contains(found.Source, "://") {

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/types"
 
 	"novacron.internal/provider/internal/api"
+	"novacron.internal/provider/internal/plans"
 )
 
 func (r image) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse) {
@@ -22,7 +23,7 @@ func (r image) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, r
 		resp.Diagnostics.Append(req.State.Get(ctx, &state)...)
 	}
 	if req.Plan.Raw.IsNull() {
-		r.adviseOnDeletion(ctx, state, false, &resp.Diagnostics)
+		r.showPlan(ctx, req, resp, "", state.ID.ValueString(), state)
 		return
 	}
 	resp.Diagnostics.Append(req.Config.Get(ctx, &config)...)
@@ -32,8 +33,15 @@ func (r image) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, r
 	wanted := config.origin
 	isAbsent := wanted.readFile(exists, &resp.Diagnostics)
 	if !exists {
+		if wanted.isEmpty() {
+			resp.Diagnostics.AddError("Cannot create image "+config.Name.ValueString(),
+				"Only an image that was imported can do without its origin.\n\nWhat to do: set one of url, catalog and file.")
+		}
+		name := config.plannedName(ctx, r.session)
 		plan.origin = wanted
+		plan.foresee(r.session.Plans(), "image", name)
 		resp.Diagnostics.Append(resp.Plan.Set(ctx, plan)...)
+		r.showPlan(ctx, req, resp, name, "", plan)
 		return
 	}
 	purges := plan.PurgeTrash
@@ -50,7 +58,7 @@ func (r image) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, r
 		wanted.FileSHA256 = state.FileSHA256
 	}
 	switch verdict := wanted.judge(state); {
-	case verdict == keep || (isAbsent && state.File.Equal(unrecorded)):
+	case verdict == keep || wanted.isEmpty() || (isAbsent && state.File.Equal(unrecorded)):
 	case verdict == record:
 		plan.origin = wanted
 		plan.Catalog = preferText(strings.ToLower, state.Catalog, wanted.Catalog)
@@ -68,7 +76,7 @@ func (r image) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, r
 			"The configuration no longer has purge_trash = true, but the state has, so the replacement would still purge the trash."+
 				"\n\nWhat to do: first apply the change of purge_trash alone, and then the rest.")
 	} else if len(resp.RequiresReplace) > 0 {
-		r.adviseOnDeletion(ctx, state, true, &resp.Diagnostics)
+		r.showPlan(ctx, req, resp, config.plannedName(ctx, r.session), state.ID.ValueString(), state)
 	}
 	resp.Diagnostics.Append(resp.Plan.Set(ctx, plan)...)
 }
@@ -83,7 +91,7 @@ func digestOrText(checksum string) string {
 // readFile sets FileSHA256, and says whether the file is absent. That is no error: another resource
 // may write it, and an image must not depend on each machine that plans having its file.
 func (wanted *origin) readFile(exists bool, diagnostics *diag.Diagnostics) bool {
-	if wanted.File.IsNull() {
+	if !isGiven(wanted.File) {
 		return false
 	}
 	if wanted.FileSHA256 = types.StringUnknown(); wanted.File.IsUnknown() {
@@ -116,29 +124,40 @@ func (r image) hasCopy(ctx context.Context, state imageModel, pool string) bool 
 	return slices.ContainsFunc(found.Copies, func(one api.ImageCopy) bool { return strings.EqualFold(one.Pool, pool) })
 }
 
-// adviseOnDeletion says what holds the image. Without the cluster it is silent, and the apply decides.
-func (r image) adviseOnDeletion(ctx context.Context, state imageModel, replaces bool, diagnostics *diag.Diagnostics) {
-	c, name, purges := r.session.ClientIfKnown(), state.ID.ValueString(), state.PurgeTrash.ValueBool()
-	if c == nil {
-		return
+// showPlan is for the creation of name, the deletion of old, or both. The model says whether that purges.
+func (r image) showPlan(ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse, name, old string, m imageModel) {
+	c, replaces := r.session.ClientIfKnown(), !req.Plan.Raw.IsNull()
+	s := plans.Subject{Kind: "image", Old: old, New: name, IsReplaced: true}
+	s.Deletion = func(name string) plans.Step {
+		return plans.NewStep(api.OpClusterImageDelete, api.ClusterImageDeleteParams{Image: name}, everywhere)
 	}
-	ctx, cancel := context.WithTimeout(ctx, adviceTimeout)
-	defer cancel()
-	found, err := readImage(ctx, c, name)
-	if err != nil {
-		return
+	// The node takes only the name from this step, for the VMs that follow. A URL may hold a password.
+	if name != "" {
+		s.Creation = []plans.Step{plans.NewStep(api.OpImageUpload, api.ImageUploadParams{Name: &name}, everywhere)}
 	}
-	held, _ := imageHolders(ctx, c, found)
-	text := trashWarning("image", purges, held.entries, held.lasting)
-	if held.lasting {
-		text = "It is in use by " + listed(found.UsedBy) + ".\n\n" + text
+	s.Exists = func() error {
+		_, err := readImage(ctx, c, name)
+		return namesakeError(err, "image", name)
 	}
-	// An ISO or a kernel can be taken from a VM in the same apply, but a disk's image cannot. That
-	// apply could destroy the VMs, fail at the image, and so never create them again.
-	if replaces && !purges && (len(held.entries) > 0 || (held.lasting && found.Kind == "disk")) {
-		diagnostics.AddError("Cannot replace image "+name, text+
-			"\n\nWhat to do: leave this resource as it was, and add the new content as another novacron_image with another name. Remove this one when nothing holds it.")
-	} else if text != "" {
-		diagnostics.AddWarning("Image "+name+" is in use", text)
+	s.Adjust = func(v *plans.Verdict, deleted string) {
+		if deleted == "" || v.Refusal == nil || !strings.Contains(v.Refusal.What, saysInUse) {
+			return
+		}
+		found, _ := readImage(ctx, c, deleted)
+		held, _ := imageHolders(ctx, c, found)
+		deletion := removal{noun: "image", purges: m.PurgeTrash.ValueBool()}
+		if v.Refusal.Why == saysOnlyTrash {
+			deletion.adjust(v, held.entries, replaces)
+		} else if replaces && deletion.purges {
+			// The VMs that are replaced with it are planned only after it.
+			v.Doubt()
+			v.Effects = append(v.Effects, deletion.purgeEffect(held.entries))
+		} else if replaces && found.Kind == "iso" && !strings.EqualFold(name, deleted) {
+			v.Doubt() // With create_before_destroy, the VMs change their ISO in between.
+		}
+		if v.Refusal != nil && replaces {
+			v.Refusal.Remedy = "leave this resource as it was, and add the new content as another novacron_image with another name. Remove this one when nothing holds it"
+		}
 	}
+	r.session.Plans().Show(ctx, req, resp, s)
 }

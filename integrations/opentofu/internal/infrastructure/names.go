@@ -1,6 +1,7 @@
 package infrastructure
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"regexp"
@@ -13,6 +14,8 @@ import (
 
 	"novacron.internal/provider/internal/api"
 	"novacron.internal/provider/internal/client"
+	"novacron.internal/provider/internal/frame"
+	"novacron.internal/provider/internal/plans"
 	"novacron.internal/provider/internal/spelling"
 )
 
@@ -77,6 +80,34 @@ func (i identity) newName(ctx context.Context, c *client.Client) (string, error)
 	return project + "_" + i.Name.ValueString(), err
 }
 
+// plannedName is newName for a plan, and is empty if it cannot be told.
+func (i identity) plannedName(ctx context.Context, session *frame.Session) string {
+	c := session.ClientIfKnown()
+	if c == nil || i.Name.IsUnknown() || i.Project.IsUnknown() {
+		return ""
+	}
+	name, err := i.newName(ctx, c)
+	if err != nil {
+		return ""
+	}
+	return name
+}
+
+// foresee makes the names of a new thing known, so that the node can judge what refers to them. Those
+// of a replacement stay unknown, which is what has OpenTofu replace the VMs that use it.
+func (i *identity) foresee(run *plans.Run, kind, name string) {
+	if name != "" && name == strings.ToLower(name) && !run.IsReplaced(kind, name) && !run.Manages(kind, name) {
+		i.take(name)
+	}
+}
+
+// forget drops a thing that the node says is missing, unless the token merely cannot see it.
+func forget(ctx context.Context, c *client.Client, resp *resource.ReadResponse, kind, name, project string) {
+	if !frame.Failed(&resp.Diagnostics, frame.CheckVisible(ctx, c, project), "Cannot read %s %s", kind, name) {
+		resp.State.RemoveResource(ctx)
+	}
+}
+
 // projectOrDefault chooses as the node would. Left to the node, a short name could also mean what
 // another project shares.
 func projectOrDefault(ctx context.Context, c *client.Client, configured types.String) (string, error) {
@@ -101,14 +132,22 @@ func importedName(ctx context.Context, c *client.Client, text string) (string, e
 	return identity{Name: types.StringValue(text)}.newName(ctx, c)
 }
 
+func importAdvice(kind, name string) string {
+	return fmt.Sprintf("take it over with `tofu import novacron_%s.NAME '%s'`, or change the configuration", kind, name)
+}
+
+// namesakeError takes the error of a read of the name, and returns nil unless that has succeeded.
+func namesakeError(err error, kind, name string) error {
+	if err != nil {
+		return nil
+	}
+	return &client.Error{Detail: "It exists already, and has not been changed.", Remedy: importAdvice(kind, name)}
+}
+
 // isFree judges the read that precedes a creation.
 func isFree(diagnostics *diag.Diagnostics, err error, kind, name string, parents ...string) bool {
-	summary := fmt.Sprintf("Cannot create %s %s", kind, name)
-	if err == nil {
-		diagnostics.AddError(summary, fmt.Sprintf(
-			"It exists already, and has not been changed.\n\nWhat to do: take it over with `tofu import novacron_%s.NAME '%s'`, or change the configuration.", kind, name))
-	} else if !client.IsMissing(err, kind, parents...) {
-		diagnostics.Append(client.Diagnostic(summary, err))
+	if !client.IsMissing(err, kind, parents...) {
+		frame.Failed(diagnostics, cmp.Or(err, namesakeError(err, kind, name)), "Cannot create %s %s", kind, name)
 	}
 	return !diagnostics.HasError()
 }

@@ -2,7 +2,7 @@ package infrastructure
 
 import (
 	"context"
-	"fmt"
+	"reflect"
 	"strings"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
@@ -13,6 +13,8 @@ import (
 	"novacron.internal/provider/internal/api"
 	"novacron.internal/provider/internal/client"
 	"novacron.internal/provider/internal/frame"
+	"novacron.internal/provider/internal/plans"
+	"novacron.internal/provider/internal/spelling"
 )
 
 type network struct{ session *frame.Session }
@@ -63,10 +65,18 @@ func (m *networkModel) take(found api.GuestNetwork) {
 }
 
 func (r network) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse) {
+	var state, config, plan networkModel
+	run, exists := r.session.Plans(), !req.State.Raw.IsNull()
+	if exists {
+		resp.Diagnostics.Append(req.State.Get(ctx, &state)...)
+	}
+	s := plans.Subject{Kind: "network", Old: state.ID.ValueString(), Deletion: func(name string) plans.Step {
+		return plans.NewStep(api.OpNetworkDelete, api.NetworkDeleteParams{Network: name}, everywhere)
+	}}
 	if req.Plan.Raw.IsNull() {
+		run.Show(ctx, req, resp, s)
 		return
 	}
-	var state, config, plan networkModel
 	resp.Diagnostics.Append(req.Config.Get(ctx, &config)...)
 	if resp.Diagnostics.Append(req.Plan.Get(ctx, &plan)...); resp.Diagnostics.HasError() {
 		return
@@ -74,8 +84,9 @@ func (r network) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest,
 	if config.NAT.IsNull() && !config.Bridge.IsUnknown() {
 		plan.NAT = types.BoolValue(config.Bridge.IsNull())
 	}
-	if !req.State.Raw.IsNull() {
-		resp.Diagnostics.Append(req.State.Get(ctx, &state)...)
+	fresh := plan
+	fresh.MTU, fresh.Gateways = config.MTU, config.Gateways
+	if exists {
 		plan.identity, plan.Kind, plan.Encrypted, plan.Domain = state.identity, state.Kind, state.Encrypted, state.Domain
 		plan.identity.plan(config.identity, resp)
 		plan.Subnets = prefer(inAnyOrder, state.Subnets, plan.Subnets)
@@ -95,28 +106,55 @@ func (r network) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest,
 		replaceIfChanged(resp, "mtu", plan.MTU, state.MTU)
 		replaceIfChanged(resp, "encryption", plan.Encryption, state.Encryption)
 	}
-	if len(resp.RequiresReplace) > 0 {
-		r.warnIfUsed(ctx, state.ID.ValueString(), &resp.Diagnostics)
+	s.IsReplaced, s.IsUnknown = len(resp.RequiresReplace) > 0, !req.Config.Raw.IsFullyKnown()
+	if !exists || s.IsReplaced {
+		s.New = config.plannedName(ctx, r.session)
+		s.Creation = []plans.Step{plans.NewStep(api.OpNetworkCreate, fresh.creation(s.New), everywhere)}
+		if node := given(fresh.GatewayNode); node != nil {
+			s.Creation = append(s.Creation, plans.NewStep(api.OpNetworkEdit, api.NetworkEditParams{Network: s.New, GatewayNode: node}, everywhere))
+		}
+		s.Exists = func() error {
+			_, err := readNetwork(ctx, r.session.ClientIfKnown(), s.New)
+			return namesakeError(err, "network", s.New)
+		}
+		s.Adjust = func(v *plans.Verdict, deleted string) {
+			// With create_before_destroy, which a provider is not told of, the NICs move in between.
+			if deleted != "" && v.Refusal != nil && len(v.Plans) > 1 && v.Plans[0].Refusal != nil && v.Plans[1].Refusal == nil {
+				v.Doubt()
+			}
+		}
+	} else if edit := plan.edit(state); !reflect.DeepEqual(edit, state.edit(state)) {
+		s.New, s.Update = s.Old, []plans.Step{plans.NewStep(api.OpNetworkEdit, edit, everywhere)}
+	}
+	if !exists {
+		plan.foresee(run, s.Kind, s.New)
 	}
 	resp.Diagnostics.Append(resp.Plan.Set(ctx, plan)...)
+	run.Show(ctx, req, resp, s)
 }
 
-func (r network) warnIfUsed(ctx context.Context, name string, diagnostics *diag.Diagnostics) {
-	c := r.session.ClientIfKnown()
-	if c == nil {
-		return
+func (m networkModel) creation(name string) api.NetworkCreateParams {
+	params := api.NetworkCreateParams{
+		Name: name, Bridge: given(m.Bridge), Vlan: m.VLAN.ValueInt64Pointer(), Subnets: texts(m.Subnets),
+		Gateways: texts(m.Gateways), Dns: texts(m.DNS), OutsideAddresses: texts(m.OutsideAddresses),
+		Encryption: new(strings.ToLower(m.Encryption.ValueString())), Default: m.Default.ValueBoolPointer(), Trunk: given(m.Trunk),
 	}
-	ctx, cancel := context.WithTimeout(ctx, adviceTimeout)
-	defer cancel()
-	found, _ := readNetwork(ctx, c, name)
-	var users []string
-	for _, nic := range found.Nics {
-		users = append(users, nic.VM)
+	if isSet(m.MTU) {
+		params.MTU = m.MTU.ValueInt64Pointer()
 	}
-	if len(users) > 0 {
-		diagnostics.AddWarning("Network "+name+" is in use", fmt.Sprintf(
-			"It cannot be replaced while %s have NICs on it, so the apply fails unless it removes those first.\n\n"+
-				"What to do: add a network with another name and subnet, move the NICs there, and then remove this one.", listed(sorted(users))))
+	if m.Bridge.IsNull() { // The node refuses to turn off what a lan does not have.
+		params.Nat = m.NAT.ValueBoolPointer()
+	}
+	return params
+}
+
+// edit has only what the plan has shown, so that a saved plan undoes nothing that has changed since.
+func (m networkModel) edit(state networkModel) api.NetworkEditParams {
+	return api.NetworkEditParams{
+		Network: state.ID.ValueString(),
+		Dns:     ifChanged(m.DNS, state.DNS, texts), OutsideAddresses: ifChanged(m.OutsideAddresses, state.OutsideAddresses, texts),
+		Nat: ifChanged(m.NAT, state.NAT, types.Bool.ValueBoolPointer), Default: ifChanged(m.Default, state.Default, types.Bool.ValueBoolPointer),
+		Trunk: ifChanged(m.Trunk, state.Trunk, types.String.ValueStringPointer), GatewayNode: ifChanged(m.GatewayNode, state.GatewayNode, given),
 	}
 }
 
@@ -148,18 +186,7 @@ func (r network) Create(ctx context.Context, req resource.CreateRequest, resp *r
 	if !isFree(&resp.Diagnostics, err, "network", name, "project") {
 		return
 	}
-	params := api.NetworkCreateParams{
-		Name: name, Bridge: given(plan.Bridge), Vlan: plan.VLAN.ValueInt64Pointer(), Subnets: texts(plan.Subnets),
-		Gateways: texts(plan.Gateways), Dns: texts(plan.DNS), OutsideAddresses: texts(plan.OutsideAddresses),
-		Encryption: new(strings.ToLower(plan.Encryption.ValueString())), Default: plan.Default.ValueBoolPointer(), Trunk: given(plan.Trunk),
-	}
-	if isSet(plan.MTU) {
-		params.MTU = plan.MTU.ValueInt64Pointer()
-	}
-	if plan.Bridge.IsNull() { // The node refuses to turn off what a lan does not have.
-		params.Nat = plan.NAT.ValueBoolPointer()
-	}
-	found, err := client.Call(ctx, c, api.OpNetworkCreate, params, everywhere, client.Lasting(client.CodeHostLacks))
+	found, err := client.Call(ctx, c, api.OpNetworkCreate, plan.creation(name), everywhere, client.Lasting(client.CodeHostLacks))
 	if frame.Failed(&resp.Diagnostics, err, "Cannot create network %s", name) && client.IsInDoubt(err) {
 		ctx, cancel = afterDoubt(ctx)
 		defer cancel()
@@ -177,6 +204,7 @@ func (r network) Create(ctx context.Context, req resource.CreateRequest, resp *r
 		}
 	}
 	resp.Diagnostics.Append(resp.State.Set(ctx, plan)...)
+	resp.Diagnostics.Append(plans.NoteApplied(ctx, resp.Private, req.Config)...)
 }
 
 func (r network) Read(ctx context.Context, req resource.ReadRequest, resp *resource.ReadResponse) {
@@ -188,9 +216,10 @@ func (r network) Read(ctx context.Context, req resource.ReadRequest, resp *resou
 	}
 	found, err := readNetwork(ctx, c, state.ID.ValueString())
 	if client.IsMissing(err, "network", "project") {
-		resp.State.RemoveResource(ctx)
+		forget(ctx, c, resp, "network", state.ID.ValueString(), spelling.ProjectOf(state.ID.ValueString()))
 	} else if !frame.Failed(&resp.Diagnostics, err, "Cannot read network %s", state.ID.ValueString()) {
 		state.take(found)
+		r.session.Plans().NoteManaged("network", state.ID.ValueString())
 		resp.Diagnostics.Append(resp.State.Set(ctx, state)...)
 	}
 }
@@ -205,16 +234,13 @@ func (r network) Update(ctx context.Context, req resource.UpdateRequest, resp *r
 	if resp.Diagnostics.HasError() {
 		return
 	}
-	// Only what the plan has shown is sent, so that a saved plan undoes nothing that has changed since.
-	params := api.NetworkEditParams{
-		Network: state.ID.ValueString(),
-		Dns:     ifChanged(plan.DNS, state.DNS, texts), OutsideAddresses: ifChanged(plan.OutsideAddresses, state.OutsideAddresses, texts),
-		Nat: ifChanged(plan.NAT, state.NAT, types.Bool.ValueBoolPointer), Default: ifChanged(plan.Default, state.Default, types.Bool.ValueBoolPointer),
-		Trunk: ifChanged(plan.Trunk, state.Trunk, types.String.ValueStringPointer), GatewayNode: ifChanged(plan.GatewayNode, state.GatewayNode, given),
-	}
+	params := plan.edit(state)
 	_, err := client.Call(ctx, c, api.OpNetworkEdit, params, everywhere)
 	if !frame.Failed(&resp.Diagnostics, err, "Cannot change network %s", params.Network) {
 		resp.Diagnostics.Append(resp.State.Set(ctx, plan)...)
+	}
+	if !resp.Diagnostics.HasError() {
+		resp.Diagnostics.Append(plans.NoteApplied(ctx, resp.Private, req.Config)...)
 	}
 }
 
@@ -228,6 +254,9 @@ func (r network) Delete(ctx context.Context, req resource.DeleteRequest, resp *r
 		return
 	}
 	name := state.ID.ValueString()
+	if r.session.Plans().Recheck(ctx, req.Private, &resp.Diagnostics, "network", name) {
+		return
+	}
 	// The trash holds no network, but the NICs of a VM that was just destroyed may still be reserved.
 	err := removal{
 		noun: "network",

@@ -3,6 +3,8 @@ package infrastructure
 import (
 	"context"
 	"fmt"
+	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
@@ -13,6 +15,7 @@ import (
 	"novacron.internal/provider/internal/api"
 	"novacron.internal/provider/internal/client"
 	"novacron.internal/provider/internal/frame"
+	"novacron.internal/provider/internal/plans"
 	"novacron.internal/provider/internal/spelling"
 )
 
@@ -51,62 +54,93 @@ func (m projectModel) isDefault() bool {
 }
 
 func (r project) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse) {
-	if req.State.Raw.IsNull() {
-		return
-	}
 	var state, plan projectModel
-	resp.Diagnostics.Append(req.State.Get(ctx, &state)...)
-	name := state.Name.ValueString()
-	if req.Plan.Raw.IsNull() {
-		entries, hasVMs := r.contents(ctx, state)
-		if text := trashWarning("project", state.PurgeTrash.ValueBool(), entries, hasVMs); text != "" && !state.isDefault() {
-			resp.Diagnostics.AddWarning("Project "+name+" is in use", text)
+	run, exists := r.session.Plans(), !req.State.Raw.IsNull()
+	if exists {
+		resp.Diagnostics.Append(req.State.Get(ctx, &state)...)
+	}
+	if !req.Plan.Raw.IsNull() {
+		resp.Diagnostics.Append(req.Plan.Get(ctx, &plan)...)
+	}
+	if resp.Diagnostics.HasError() {
+		return
+	}
+	if exists && !req.Plan.Raw.IsNull() {
+		plan.ID, plan.Name = state.ID, preferText(strings.ToLower, state.Name, plan.Name)
+		plan.Memory, plan.Disk = preferText(sizeMeaning, state.Memory, plan.Memory), preferText(sizeMeaning, state.Disk, plan.Disk)
+		plan.Pools, plan.Allow = prefer(poolMeaning, state.Pools, plan.Pools), prefer(allowMeaning, state.Allow, plan.Allow)
+		plan.Networks, plan.Images = prefer(sharedMeaning, state.Networks, plan.Networks), prefer(sharedMeaning, state.Images, plan.Images)
+		resp.Diagnostics.Append(resp.Plan.Set(ctx, plan)...)
+	}
+	s := plans.Subject{Kind: "project", Old: state.Name.ValueString(), New: plan.Name.ValueString(), IsUnknown: !req.Config.Raw.IsFullyKnown()}
+	s.Creation = []plans.Step{plans.NewStep(api.OpProjectCreate, plan.creation(), everywhere)}
+	s.Exists = func() error {
+		_, err := readProject(ctx, r.session.ClientIfKnown(), s.New)
+		return namesakeError(err, "project", s.New)
+	}
+	if !state.isDefault() {
+		s.Deletion = func(name string) plans.Step {
+			return plans.NewStep(api.OpProjectDelete, api.ProjectDeleteParams{Project: name}, everywhere)
 		}
-		return
+		s.Adjust = func(v *plans.Verdict, deleted string) {
+			r.adjustDeletion(ctx, v, deleted, state.PurgeTrash.ValueBool() || plan.PurgeTrash.ValueBool() && !exists)
+		}
 	}
-	if resp.Diagnostics.Append(req.Plan.Get(ctx, &plan)...); resp.Diagnostics.HasError() {
-		return
+	if exists && isSet(plan.Name) && !plan.Name.Equal(state.Name) {
+		r.showRename(ctx, s.Old, s.New, &resp.Diagnostics)
+		s.Update = s.Creation // To the steps that follow, it is a new project.
+	} else if edit := plan.edit(s.Old, state); !reflect.DeepEqual(edit, state.edit(s.Old, state)) {
+		s.Update = []plans.Step{plans.NewStep(api.OpProjectEdit, edit, everywhere)}
 	}
-	plan.ID, plan.Name = state.ID, preferText(strings.ToLower, state.Name, plan.Name)
-	plan.Memory, plan.Disk = preferText(sizeMeaning, state.Memory, plan.Memory), preferText(sizeMeaning, state.Disk, plan.Disk)
-	plan.Pools, plan.Allow = prefer(poolMeaning, state.Pools, plan.Pools), prefer(allowMeaning, state.Allow, plan.Allow)
-	plan.Networks, plan.Images = prefer(sharedMeaning, state.Networks, plan.Networks), prefer(sharedMeaning, state.Images, plan.Images)
-	if isSet(plan.Name) && !plan.Name.Equal(state.Name) {
-		r.checkRename(ctx, state, &resp.Diagnostics)
-	}
-	resp.Diagnostics.Append(resp.Plan.Set(ctx, plan)...)
+	run.Show(ctx, req, resp, s)
 }
 
-// checkRename refuses in the plan what would otherwise destroy the VMs, and then fail at their trash.
-func (r project) checkRename(ctx context.Context, state projectModel, diagnostics *diag.Diagnostics) {
-	summary := "Cannot rename project " + state.Name.ValueString()
-	const remedy = "\n\nWhat to do: keep the name, or add another novacron_project and move the VMs there with `novacron vm rename`."
-	if state.isDefault() {
-		diagnostics.AddError(summary, "It holds everything that names no other project."+remedy)
-	} else if entries, hasVMs := r.contents(ctx, state); hasVMs {
-		diagnostics.AddError(summary, "Only an empty project can be renamed, and this one has VMs."+remedy)
-	} else if len(entries) > 0 {
-		diagnostics.AddError(summary, "Only an empty project can be renamed, and a rename purges nothing. These trash entries hold it:\n"+
-			describeEntries(entries)+"\n\nWhat to do: wait until they expire, or use `novacron trash purge ID`.")
-	} else {
-		diagnostics.AddWarning("The tokens of project "+state.Name.ValueString()+" will end",
-			"A rename keeps the project's settings and grants, but not its tokens. It fails if the project still has images, networks or schedules then.")
+// showRename refuses in the plan what would otherwise destroy the VMs, and then fail at their trash.
+func (r project) showRename(ctx context.Context, old, name string, diagnostics *diag.Diagnostics) {
+	v := r.session.Plans().Ask(ctx, plans.NewStep(api.OpProjectRename, api.ProjectRenameParams{Project: old, Name: name}, everywhere))
+	if v.Refusal != nil {
+		// Its images, networks and schedules are replaced before it is renamed, but planned after it.
+		if kinds := contentKinds(v.Refusal.Why); len(kinds) > 0 && !slices.Contains(kinds, "VMs") && !slices.Contains(kinds, "trash") {
+			v.Doubt()
+		}
+	}
+	v.Effects = append(v.Effects, api.PlanEffect{Outcome: "ends", Text: "its tokens end, while its settings and grants stay"})
+	v.Report(diagnostics, "rename project "+old)
+}
+
+// adjustDeletion adds what the provider does about the trash.
+func (r project) adjustDeletion(ctx context.Context, v *plans.Verdict, name string, purges bool) {
+	if name == "" || (v.Refusal == nil && len(v.Unknown) == 0) {
+		return
+	}
+	entries, _, _ := projectTrash(ctx, r.session.ClientIfKnown(), strings.ToLower(name))
+	deletion := removal{noun: "project", purges: purges}
+	if v.Refusal != nil && slices.Equal(contentKinds(v.Refusal.Why), []string{"trash"}) {
+		deletion.adjust(v, entries, false)
+	} else if v.Refusal == nil && purges {
+		v.Effects = append(v.Effects, deletion.purgeEffect(entries))
+	} else if v.Refusal == nil && len(entries) > 0 {
+		// The node doubts its refusal after other deletions, but none of those empties the trash.
+		v.Unknown = append(v.Unknown, "these trash entries hold the project, unless an image purges them:\n"+describeEntries(entries))
 	}
 }
 
-// contents is for a plan. Without the cluster it finds nothing, and the apply decides.
-func (r project) contents(ctx context.Context, state projectModel) (entries []api.TrashEntry, hasVMs bool) {
-	c := r.session.ClientIfKnown()
-	if c == nil {
-		return nil, false
+func (m projectModel) creation() api.ProjectCreateParams {
+	return api.ProjectCreateParams{
+		Name: m.Name.ValueString(), Description: given(m.Description), Vms: countLimit(m.VMs), Cpus: countLimit(m.CPUs),
+		MemoryBytes: sizeLimit(m.Memory), DiskBytes: sizeLimit(m.Disk),
+		Pools: poolsToSend(m.Pools), Networks: texts(m.Networks), Images: texts(m.Images), Allows: allowsToSend(m.Allow),
 	}
-	ctx, cancel := context.WithTimeout(ctx, adviceTimeout)
-	defer cancel()
-	found, err := readProject(ctx, c, state.ID.ValueString())
-	if err == nil {
-		entries, _, _ = projectTrash(ctx, c, found.Name)
+}
+
+func (m projectModel) edit(reference string, state projectModel) api.ProjectEditParams {
+	return api.ProjectEditParams{
+		Project: reference, Description: ifChanged(m.Description, state.Description, types.String.ValueStringPointer),
+		Vms: ifChanged(m.VMs, state.VMs, countLimit), Cpus: ifChanged(m.CPUs, state.CPUs, countLimit),
+		MemoryBytes: ifChanged(m.Memory, state.Memory, sizeLimit), DiskBytes: ifChanged(m.Disk, state.Disk, sizeLimit),
+		Pools: ifChanged(m.Pools, state.Pools, poolsToSend), Allows: ifChanged(m.Allow, state.Allow, allowsToSend),
+		Networks: ifChanged(m.Networks, state.Networks, texts), Images: ifChanged(m.Images, state.Images, texts),
 	}
-	return entries, found.Used.Vms > 0
 }
 
 func projectTrash(ctx context.Context, c *client.Client, name string) ([]api.TrashEntry, bool, error) {
@@ -126,11 +160,7 @@ func (r project) Create(ctx context.Context, req resource.CreateRequest, resp *r
 	if _, err := readProject(ctx, c, name); !isFree(&resp.Diagnostics, err, "project", name) {
 		return
 	}
-	found, err := client.Call(ctx, c, api.OpProjectCreate, api.ProjectCreateParams{
-		Name: name, Description: given(plan.Description), Vms: countLimit(plan.VMs), Cpus: countLimit(plan.CPUs),
-		MemoryBytes: sizeLimit(plan.Memory), DiskBytes: sizeLimit(plan.Disk),
-		Pools: poolsToSend(plan.Pools), Networks: texts(plan.Networks), Images: texts(plan.Images), Allows: allowsToSend(plan.Allow),
-	}, everywhere)
+	found, err := client.Call(ctx, c, api.OpProjectCreate, plan.creation(), everywhere)
 	if frame.Failed(&resp.Diagnostics, err, "Cannot create project %s", name) && client.IsInDoubt(err) {
 		ctx, cancel = afterDoubt(ctx)
 		defer cancel()
@@ -143,6 +173,7 @@ func (r project) Create(ctx context.Context, req resource.CreateRequest, resp *r
 		plan.take(found)
 		resp.Diagnostics.Append(resp.State.Set(ctx, plan)...)
 	}
+	resp.Diagnostics.Append(plans.NoteApplied(ctx, resp.Private, req.Config)...)
 }
 
 func (r project) Read(ctx context.Context, req resource.ReadRequest, resp *resource.ReadResponse) {
@@ -154,9 +185,11 @@ func (r project) Read(ctx context.Context, req resource.ReadRequest, resp *resou
 	}
 	found, err := readProject(ctx, c, state.ID.ValueString())
 	if client.IsMissing(err, "project") {
-		resp.State.RemoveResource(ctx)
+		name := orStored(state.Name, state.ID).ValueString()
+		forget(ctx, c, resp, "project", name, name)
 	} else if !frame.Failed(&resp.Diagnostics, err, "Cannot read project %s", orStored(state.Name, state.ID).ValueString()) {
 		state.take(found)
+		r.session.Plans().NoteManaged("project", found.Name)
 		resp.Diagnostics.Append(resp.State.Set(ctx, state)...)
 	}
 }
@@ -181,15 +214,12 @@ func (r project) Update(ctx context.Context, req resource.UpdateRequest, resp *r
 		resp.Diagnostics.AddWarning(fmt.Sprintf("Project %s is now %s", renamed.FormerName, renamed.Name), "- "+strings.Join(renamed.Notes, "\n- "))
 		id = renamed.Name // A node that has not yet heard of the rename would take the id for the former name.
 	}
-	_, err := client.Call(ctx, c, api.OpProjectEdit, api.ProjectEditParams{
-		Project: id, Description: ifChanged(plan.Description, state.Description, types.String.ValueStringPointer),
-		Vms: ifChanged(plan.VMs, state.VMs, countLimit), Cpus: ifChanged(plan.CPUs, state.CPUs, countLimit),
-		MemoryBytes: ifChanged(plan.Memory, state.Memory, sizeLimit), DiskBytes: ifChanged(plan.Disk, state.Disk, sizeLimit),
-		Pools: ifChanged(plan.Pools, state.Pools, poolsToSend), Allows: ifChanged(plan.Allow, state.Allow, allowsToSend),
-		Networks: ifChanged(plan.Networks, state.Networks, texts), Images: ifChanged(plan.Images, state.Images, texts),
-	}, everywhere)
+	_, err := client.Call(ctx, c, api.OpProjectEdit, plan.edit(id, state), everywhere)
 	if !frame.Failed(&resp.Diagnostics, err, "Cannot change project %s", name) {
 		resp.Diagnostics.Append(resp.State.Set(ctx, plan)...)
+	}
+	if !resp.Diagnostics.HasError() {
+		resp.Diagnostics.Append(plans.NoteApplied(ctx, resp.Private, req.Config)...)
 	}
 }
 
@@ -231,12 +261,23 @@ func (r project) Delete(ctx context.Context, req resource.DeleteRequest, resp *r
 	frame.Failed(&resp.Diagnostics, err, "Cannot delete project %s", state.Name.ValueString())
 }
 
-// classifyContents reads a refusal such as "the project is not empty: images a; trash of b".
-// Whatever it does not know prevents a purge.
+// contentKinds returns the first word of each part of "the project is not empty: images a; trash of b".
+func contentKinds(refusal string) (kinds []string) {
+	if _, contents, found := strings.Cut(refusal, saysNotEmpty); found {
+		for part := range strings.SplitSeq(contents, "; ") {
+			kind, _, _ := strings.Cut(part, " ")
+			kinds = append(kinds, kind)
+		}
+	}
+	return kinds
+}
+
+// classifyContents takes whatever it does not know as preventing a purge.
 func classifyContents(refusal string) (held holders) {
-	_, contents, _ := strings.Cut(refusal, saysNotEmpty)
-	for part := range strings.SplitSeq(contents, "; ") {
-		switch kind, _, _ := strings.Cut(part, " "); kind {
+	kinds := contentKinds(refusal)
+	held.lasting = len(kinds) == 0
+	for _, kind := range kinds {
+		switch kind {
 		case "trash":
 		case "VMs", "replicas", "operations":
 			held.passing = true

@@ -14,6 +14,7 @@ import (
 
 	"novacron.internal/provider/internal/api"
 	"novacron.internal/provider/internal/client"
+	"novacron.internal/provider/internal/plans"
 )
 
 const (
@@ -27,6 +28,7 @@ const (
 // Only the words of a refusal tell all that is in the way. test_refusals.py compares these with the node's.
 const (
 	saysNotEmpty      = "the project is not empty: "
+	saysOnlyTrash     = "only the trash holds it"
 	saysInUse         = " is in use by "
 	saysOtherProjects = "VMs of other projects"
 	saysSlow          = "no response within "
@@ -126,7 +128,7 @@ func (r removal) run(ctx context.Context, c *client.Client) error {
 	}
 }
 
-func (r removal) explain(refusal *client.Error, entries []api.TrashEntry, onlyTrash bool) error {
+func (r removal) explain(refusal *client.Error, entries []api.TrashEntry, onlyTrash bool) *client.Error {
 	if len(entries) == 0 {
 		return refusal
 	}
@@ -154,20 +156,28 @@ func purge(ctx context.Context, c *client.Client, entries []api.TrashEntry) erro
 	return nil
 }
 
-// trashWarning says in a plan what destroying will do about the trash, or nothing if it has no part.
-func trashWarning(noun string, purges bool, entries []api.TrashEntry, hasVMs bool) string {
-	if len(entries) == 0 && !hasVMs {
-		return ""
+// adjust corrects the plan of a deletion that only the trash is in the way of. Entries hold the thing
+// now; without any, they are those that the same plan makes.
+func (r removal) adjust(v *plans.Verdict, entries []api.TrashEntry, replaces bool) {
+	switch {
+	case r.purges:
+		v.Refusal = nil
+		v.Effects = append(v.Effects, r.purgeEffect(entries))
+	case len(entries) == 0 && !replaces:
+		// Nothing is lost, and to refuse would keep `tofu destroy` from removing the VMs.
+		v.Refusal = nil
+		v.Effects = append(v.Effects, api.PlanEffect{Text: fmt.Sprintf(
+			"the apply stops at this %s, since the disks of its VMs go to the trash and still hold it; to purge them, first apply purge_trash = true", r.noun)})
+	case len(entries) > 0:
+		explained := r.explain(&client.Error{Detail: v.Refusal.Why}, entries, true)
+		v.Refusal.Why, v.Refusal.Remedy = explained.Detail, explained.Remedy
 	}
-	var text string
-	if hasVMs {
-		text = fmt.Sprintf("VMs use the %s. It cannot be deleted while they do, and the disks of a destroyed VM go to the trash, where they still hold it.\n\n", noun)
-	}
+}
+
+func (r removal) purgeEffect(entries []api.TrashEntry) api.PlanEffect {
+	text := fmt.Sprintf("since purge_trash is true, the trash entries that hold the %s are purged for good, also those that this apply makes", r.noun)
 	if len(entries) > 0 {
-		text += fmt.Sprintf("These trash entries hold the %s now:\n%s\n\n", noun, describeEntries(entries))
+		text += ":\n" + describeEntries(entries)
 	}
-	if purges {
-		return text + "Since purge_trash is true, the entries that hold it will be purged for good."
-	}
-	return text + fmt.Sprintf("Nothing will be purged, so deleting the %s fails while the trash holds it. To purge those entries, first apply purge_trash = true.", noun)
+	return api.PlanEffect{Outcome: "destroys", Text: text}
 }

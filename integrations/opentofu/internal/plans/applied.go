@@ -33,3 +33,9 @@ func IsApplied(ctx context.Context, private Private, config tfsdk.Config) bool {
 	stored, _ := private.GetKey(ctx, appliedKey)
 	return bytes.Equal(stored, fingerprint(config))
 }
+
+// mayPrecedeDestroy also holds for an import or an earlier release's state, of which it cannot be told.
+func mayPrecedeDestroy(ctx context.Context, private Private, config tfsdk.Config) bool {
+	stored, _ := private.GetKey(ctx, appliedKey)
+	return len(stored) == 0 || IsApplied(ctx, private, config)
+}

@@ -32,6 +32,7 @@ const (
 	askTimeout = 2 * time.Minute
 	// quietTime without a call means that OpenTofu has nothing else to plan for now.
 	quietTime = 1500 * time.Millisecond
+	pollPause = 100 * time.Millisecond
 	// OpenTofu plans this many resources at once by default. If all of them wait, no other one can come.
 	parallelism = 10
 )
@@ -64,7 +65,7 @@ type Run struct {
 	obstacle   atomic.Pointer[string]
 	isReported atomic.Bool
 
-	managed, replaced sync.Map
+	managed, replaced, deleted, skipped sync.Map
 }
 
 type question struct {
@@ -129,6 +130,9 @@ func (r *Run) Ask(ctx context.Context, steps ...Step) Verdict {
 		return Verdict{}
 	case err != nil:
 		return r.unchecked(err)
+	}
+	if first := firstRefused(plans); first >= 0 && r.namesSkipped(*plans[first].Refusal) {
+		doubt(plans)
 	}
 	return verdictOf(plans)
 }
@@ -234,7 +238,7 @@ func (r *Run) awaitOthers(ctx context.Context, seen int64, isDeletion bool) bool
 			r.turn.Unlock()
 			break
 		}
-		time.Sleep(r.quiet / 10)
+		time.Sleep(min(r.quiet, pollPause))
 	}
 	return r.accepted.Load() != seen && !r.IsSilent()
 }
@@ -243,7 +247,7 @@ func (r *Run) awaitOthers(ctx context.Context, seen int64, isDeletion bool) bool
 func doubt(plans []api.Plan) {
 	for i, plan := range plans {
 		if plan.Refusal != nil {
-			plans[i].Unknown = append(plan.Unknown, "this is refused unless the rest of the plan makes way: "+sentence(*plan.Refusal))
+			plans[i].Unknown = append(plan.Unknown, doubted(*plan.Refusal))
 			plans[i].Refusal = nil
 		}
 	}

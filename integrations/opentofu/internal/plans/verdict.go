@@ -41,6 +41,15 @@ func verdictOf(plans []api.Plan) Verdict {
 // IsAnswered says whether the node has judged the steps.
 func (v Verdict) IsAnswered() bool { return v.Plans != nil }
 
+// Doubt turns the refusal into what could not be checked.
+func (v *Verdict) Doubt() {
+	v.Unknown, v.Refusal = append(v.Unknown, doubted(*v.Refusal)), nil
+}
+
+func doubted(refusal api.PlanRefusal) string {
+	return "this is refused unless that changes before its turn in the apply: " + sentence(refusal)
+}
+
 // Report adds an error for a refusal, and warnings for what is lost and what could not be checked.
 // The action names the resource, as in "replace VM db".
 func (v Verdict) Report(diagnostics *diag.Diagnostics, action string) {

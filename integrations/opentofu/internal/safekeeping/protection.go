@@ -16,6 +16,7 @@ import (
 	"novacron.internal/provider/internal/api"
 	"novacron.internal/provider/internal/client"
 	"novacron.internal/provider/internal/frame"
+	"novacron.internal/provider/internal/plans"
 	"novacron.internal/provider/internal/spelling"
 )
 
@@ -45,10 +46,14 @@ func (m *protectionModel) read(ctx context.Context, c *client.Client, options ..
 
 func (r *protection) Create(ctx context.Context, req resource.CreateRequest, resp *resource.CreateResponse) {
 	r.apply(ctx, req.Plan, &resp.State, &resp.Diagnostics, true)
+	resp.Diagnostics.Append(plans.NoteApplied(ctx, resp.Private, req.Config)...)
 }
 
 func (r *protection) Update(ctx context.Context, req resource.UpdateRequest, resp *resource.UpdateResponse) {
 	r.apply(ctx, req.Plan, &resp.State, &resp.Diagnostics, false)
+	if !resp.Diagnostics.HasError() {
+		resp.Diagnostics.Append(plans.NoteApplied(ctx, resp.Private, req.Config)...)
+	}
 }
 
 func (r *protection) apply(ctx context.Context, plan tfsdk.Plan, state *tfsdk.State, diagnostics *diag.Diagnostics, isNew bool) {
@@ -83,27 +88,15 @@ func (m *protectionModel) save(ctx context.Context, c *client.Client, isNew bool
 	found, err := m.read(ctx, c)
 	vms := textsOf(m.VMs)
 	if found != nil && isNew {
-		err = &client.Error{
-			Detail: fmt.Sprintf("the protection %s exists already", m),
-			Remedy: fmt.Sprintf("choose another name, or run `tofu import novacron_site_protection.NAME %s`", m),
-		}
+		err = m.existsError()
 	} else if found != nil {
 		vms, err = namedVMs(found.VmsByID).references(ctx, c, m.projectOfNames(), m.VMs)
 	}
 	if err != nil {
 		return saved, false, err
 	}
-	status, err := client.Call(ctx, c, api.OpSiteStatus, api.SiteStatusParams{Site: given(m.Site)})
-	if err != nil {
-		return saved, false, err
-	}
-	for _, other := range status.Protections {
-		if taken := m.sharedWith(other, vms); len(taken) > 0 {
-			return saved, true, &client.Error{
-				Detail: fmt.Sprintf("protection %s has %s, and a VM or a tag belongs to only one protection at a site", other.Name, strings.Join(taken, ", ")),
-				Remedy: fmt.Sprintf("take that out of %s first, and apply again; the copies stay meanwhile", other.Name),
-			}
-		}
+	if rival, err := m.rival(ctx, c, vms); err != nil {
+		return saved, rival != "", err
 	}
 	saved, err = client.Call(ctx, c, api.OpSiteProtect, m.request(vms), client.InProject(projects.word(m.Project)))
 	if isNew && client.IsInDoubt(err) {
@@ -113,6 +106,27 @@ func (m *protectionModel) save(ctx context.Context, c *client.Client, isNew bool
 		}
 	}
 	return saved, false, err
+}
+
+func (m *protectionModel) existsError() error {
+	return &client.Error{
+		Detail: fmt.Sprintf("the protection %s exists already", m),
+		Remedy: fmt.Sprintf("choose another name, or run `tofu import novacron_site_protection.NAME %s`", m),
+	}
+}
+
+// rival returns the id of a protection from which saving would take something, with the error for that.
+func (m *protectionModel) rival(ctx context.Context, c *client.Client, vms []string) (string, error) {
+	status, err := client.Call(ctx, c, api.OpSiteStatus, api.SiteStatusParams{Site: given(m.Site)})
+	for _, other := range status.Protections {
+		if taken := m.sharedWith(other, vms); len(taken) > 0 {
+			return strings.ToLower(other.Site + "/" + other.Name), &client.Error{
+				Detail: fmt.Sprintf("protection %s has %s, and a VM or a tag belongs to only one protection at a site", other.Name, strings.Join(taken, ", ")),
+				Remedy: fmt.Sprintf("take that out of %s first, and apply again; the copies stay meanwhile", other.Name),
+			}
+		}
+	}
+	return "", err
 }
 
 // sharedWith describes the VMs and tags that saving would take from another protection.
@@ -151,6 +165,7 @@ func (r *protection) Read(ctx context.Context, req resource.ReadRequest, resp *r
 	}
 	found, err := m.read(ctx, c)
 	if found != nil {
+		r.session.Plans().NoteManaged(protectionKind, m.String())
 		if m.ID.IsNull() && len(found.Vms) > 0 {
 			// Just imported. Without tags the cluster has no project, but a configuration may name that of its VMs.
 			m.Project = projectState(m.Project, spelling.ProjectOf(found.Vms[0]))
@@ -174,7 +189,7 @@ func (r *protection) Delete(ctx context.Context, req resource.DeleteRequest, res
 	ctx, cancel := frame.WithTimeout(ctx, m.Timeouts.Delete, defaultTimeout, &resp.Diagnostics)
 	defer cancel()
 	c := r.session.Client(&resp.Diagnostics)
-	if resp.Diagnostics.HasError() {
+	if resp.Diagnostics.HasError() || r.session.Plans().Recheck(ctx, req.Private, &resp.Diagnostics, protectionKind, m.String()) {
 		return
 	}
 	_, err := client.Call(ctx, c, api.OpSiteUnprotect, api.SiteUnprotectParams{Site: m.Site.ValueString(), Protection: given(m.Name)})

@@ -111,6 +111,7 @@ func (r *protection) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequ
 		resp.Diagnostics.AddWarning("The copies of protection "+state.ID.ValueString()+" will expire", fmt.Sprintf(
 			"Site %s deletes each copy once its history (keep = %s) and the site's minimum have run out, unless the VM is protected again.",
 			state.Site.ValueString(), state.Keep))
+		r.showPlan(ctx, req, resp, state, plan)
 		return
 	}
 	resp.Diagnostics.Append(req.Config.Get(ctx, &config)...)
@@ -130,6 +131,7 @@ func (r *protection) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequ
 	if !plan.Project.IsUnknown() {
 		spelling.Settle(req, resp)
 	}
+	r.showPlan(ctx, req, resp, state, plan)
 }
 
 // keepSpellings keeps the state's project and vms only together, since one gives the other its meaning.

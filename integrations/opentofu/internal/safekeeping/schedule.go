@@ -14,6 +14,7 @@ import (
 	"novacron.internal/provider/internal/api"
 	"novacron.internal/provider/internal/client"
 	"novacron.internal/provider/internal/frame"
+	"novacron.internal/provider/internal/plans"
 	"novacron.internal/provider/internal/spelling"
 )
 
@@ -46,22 +47,34 @@ func (r *schedule) Create(ctx context.Context, req resource.CreateRequest, resp 
 	m.take(saved)
 	warn(&resp.Diagnostics, "Backup schedule "+saved.Name, append(saved.Problems, saved.Warnings...))
 	resp.Diagnostics.Append(resp.State.Set(ctx, m)...)
+	resp.Diagnostics.Append(plans.NoteApplied(ctx, resp.Private, req.Config)...)
 }
 
-func (m *scheduleModel) create(ctx context.Context, c *client.Client) (key scheduleKey, saved api.BackupSchedule, err error) {
+// prepare returns the key of a new schedule, and chooses its target if it has none.
+func (m *scheduleModel) prepare(ctx context.Context, c *client.Client) (key scheduleKey, err error) {
 	who, err := identify(ctx, c)
 	if err != nil {
-		return key, saved, err
+		return key, err
 	}
 	key = who.keyOf(projects.word(m.Project), names.word(m.Name))
 	if isKnown(m.ByMembers) {
 		key.byMembers = m.ByMembers.ValueBool()
 	}
 	if !key.byMembers && !who.isAdministrator {
-		return key, saved, key.onlyAdministrators()
+		return key, key.onlyAdministrators()
 	}
-	if err = key.checkFree(ctx, c); err == nil && !isKnown(m.Target) {
+	if m.Target.IsNull() {
 		m.Target, err = onlyTarget(ctx, c)
+	}
+	return key, err
+}
+
+func (m *scheduleModel) create(ctx context.Context, c *client.Client) (key scheduleKey, saved api.BackupSchedule, err error) {
+	if m.Target.IsUnknown() {
+		m.Target = types.StringNull()
+	}
+	if key, err = m.prepare(ctx, c); err == nil {
+		err = key.checkFree(ctx, c)
 	}
 	if err != nil {
 		return key, saved, err
@@ -134,6 +147,7 @@ func (r *schedule) Read(ctx context.Context, req resource.ReadRequest, resp *res
 	key := m.key()
 	found, err := key.readExactly(ctx, c)
 	if found != nil {
+		r.session.Plans().NoteManaged(scheduleKind, key.String())
 		m.take(*found)
 		m.VMs, err = namedVMs(found.VmsByID).state(ctx, c, key.project, m.VMs)
 	}
@@ -161,6 +175,9 @@ func (r *schedule) Update(ctx context.Context, req resource.UpdateRequest, resp 
 		m.take(saved)
 		warn(&resp.Diagnostics, "Backup schedule "+saved.Name, append(saved.Problems, saved.Warnings...))
 		resp.Diagnostics.Append(resp.State.Set(ctx, m)...)
+	}
+	if !resp.Diagnostics.HasError() {
+		resp.Diagnostics.Append(plans.NoteApplied(ctx, resp.Private, req.Config)...)
 	}
 }
 
@@ -196,7 +213,7 @@ func (r *schedule) Delete(ctx context.Context, req resource.DeleteRequest, resp 
 	ctx, cancel := frame.WithTimeout(ctx, m.Timeouts.Delete, defaultTimeout, &resp.Diagnostics)
 	defer cancel()
 	c := r.session.Client(&resp.Diagnostics)
-	if resp.Diagnostics.HasError() {
+	if resp.Diagnostics.HasError() || r.session.Plans().Recheck(ctx, req.Private, &resp.Diagnostics, scheduleKind, m.key().String()) {
 		return
 	}
 	frame.Failed(&resp.Diagnostics, m.key().delete(ctx, c), "Cannot delete backup schedule %s", m.key())

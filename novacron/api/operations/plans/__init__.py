@@ -53,6 +53,7 @@ It takes the handler's arguments, and returns a :class:`novacron.orchestration.h
 """
 PLANNED: Final = {name: module for module, names in _BY_MODULE.items() for name in names.split()}
 ONLY_IN_SEQUENCES: Final = {
+    "cluster.image.delete": "novacron.api.operations.plans.images",
     "network.create": "novacron.api.operations.plans.networks",
     "project.create": "novacron.api.operations.plans.projects",
 }

@@ -8,6 +8,7 @@ from typing import Any
 from novacron.orchestration.frame.assumptions import Assumptions, Outcome, VmOutcome
 from novacron.orchestration.frame.records.projects import PROJECTS, Project
 from novacron.orchestration.host.guest_capacity import needed_bytes
+from novacron.orchestration.host.inventory import images_of
 from novacron.orchestration.networks.addresses import addresses_of
 from novacron.orchestration.networks.ledger import listen_addresses_overlap, port_key
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork
@@ -73,6 +74,9 @@ class Claims:
         self._first_room: dict[str, tuple[str, tuple[int, int]]] = {}
         """The node of each VM, and what it takes there, before the first step."""
         self._sums = Assumptions()
+        self.images: dict[str, set[str]] = {}
+        self.trashed_images: dict[str, set[str]] = {}
+        """These two are as in :class:`Assumptions`."""
 
     def find(self, reference: str) -> AssumedVm | None:
         """Return the VM with this id or full name in lower case, if a step has created or changed it."""
@@ -102,6 +106,7 @@ class Claims:
                 self._check_unused(key)
         for one, (before, after) in zip(outcome.vms, pairs, strict=True):
             self._replace(one, before, after)
+            self._note_images(before, after, to_trash=one.to_trash)
         for collection, key, record in outcome.records:
             if collection in (NETWORKS.name, PROJECTS.name):
                 self._sums.records.setdefault(collection, {})[key] = record
@@ -170,6 +175,17 @@ class Claims:
         self.vms[id], self._ids[after.spec.name.lower()] = after, id
         for claim in kept:
             self._holders.setdefault(claim[:2], {}).setdefault(id, []).append(claim)
+
+    def _note_images(
+        self, before: AssumedVm | None, after: AssumedVm | None, *, to_trash: bool
+    ) -> None:
+        had = {*filter(None, images_of(before.spec))} if before else set()
+        if before is not None:
+            self.images[before.spec.name] = set()
+            if to_trash:
+                self.trashed_images.setdefault(before.spec.name, set()).update(had)
+        if after is not None:
+            self.images[after.spec.name] = {*filter(None, images_of(after.spec))}
 
     def _count(self, vm: AssumedVm, use: Use, sign: int) -> None:
         quota, room, project = self._sums.quota, self._sums.room, project_of(vm.spec.name)

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.cluster.state.errors import StateError, StateUnavailableError
+from novacron.orchestration.frame.assumptions import Assumptions
+from novacron.orchestration.frame.cluster_records import assumed
 from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage, ask_each
 from novacron.orchestration.frame.peers import Node, Peers
 from novacron.orchestration.frame.requests import OfVm
@@ -24,6 +26,7 @@ from novacron.orchestration.storage.images.reconciler import ImageReconciler
 from novacron.orchestration.storage.images.records import ImageFile
 from novacron.orchestration.storage.images.requests import OfImage
 from novacron.orchestration.storage.images.survey import ImageSurvey, ImageSurveyResult, ImageUser
+from novacron.orchestration.storage.images.uses import REPLICA_USER, TRASH_USER
 from novacron.security import Principal
 from novacron.tasks import conditions
 from novacron.vm.errors import VmNotFoundError, VmUnavailableError
@@ -36,6 +39,9 @@ HOLD_SECONDS: Final = 60.0
 """A hold expires, because the deleting node may fail."""
 RESPONSE_TIMEOUT_SECONDS: Final = 8.0
 DISCONNECTED_TIMEOUT_SECONDS: Final = 0.5
+ONLY_TRASH: Final = "only the trash holds it"
+"""The OpenTofu provider, which can purge those entries, reads these words."""
+PURGE: Final = "wait until those entries expire, or use `novacron trash purge`"
 
 
 class ImagesRequest(PeerMessage):
@@ -105,6 +111,22 @@ class ImageDeletion:
                 raise
             await self._local.delete(copies[0].image.id)
         return {"deleted": copies[0].image.id}
+
+    async def check_everywhere(self, reference: str, principal: Principal) -> None:
+        """Raise if the image would be in use after the earlier steps of this dry run's sequence."""
+        found, copies = await self._survey.locate(reference, principal)
+        name, ids = copies[0].image.name, {copy.image.id for copy in copies}
+        taken = assumed() or Assumptions()
+        trash = [f"the trash of {vm}" for vm, held in taken.trashed_images.items() if held & ids]
+        users = [vm for vm, held in taken.images.items() if held & ids]
+        for user in found.users_of_copies(copies):
+            if user.name.startswith(TRASH_USER):
+                trash.append(str(user))
+            elif user.name.removeprefix(REPLICA_USER) not in taken.images:
+                users.append(str(user))
+        if users or trash:
+            error = ImageInUseError.from_users(name, sorted(users) + sorted(trash))
+            raise error if users else ImageInUseError(error.what, why=ONLY_TRASH, remedy=PURGE)
 
     async def _delete_copies_if_unused(
         self, copies: Sequence[Copy], found: ImageSurveyResult, principal: Principal

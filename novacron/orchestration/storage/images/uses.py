@@ -27,6 +27,8 @@ from novacron.vm.storage.images.names import content_reference
 VM: Final = "vm"
 TRASH: Final = "trash"
 REPLICA: Final = "replica"
+TRASH_USER: Final = "the trash entry "
+REPLICA_USER: Final = "the replica of "
 _ID: Final = re.compile(r'"(?:image|kernel|initrd)": "([0-9a-f-]{36})"')
 
 
@@ -129,10 +131,10 @@ class ImageUses:
             user, ids = vm.name, images_of(vm)
         elif kind == TRASH and (folder := self._trash.folders.get(id)) and folder.vm:
             entries = ", ".join(entry.id[:8] for entry in trash_entries_of_folder(folder))
-            user, ids = f"the trash entry {entries} of {folder.vm.name}", images_of(folder.vm)
+            user, ids = f"{TRASH_USER}{entries} of {folder.vm.name}", images_of(folder.vm)
         elif kind == REPLICA:
             name, contents = self._replicas.needs(VmId(id))
-            user = f"the replica of {name}"
+            user = REPLICA_USER + name
             ids = {
                 one.id
                 for one in self._inventory.images.values()
