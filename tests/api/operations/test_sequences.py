@@ -14,7 +14,7 @@ from novacron.orchestration.scheduler.creation import VmCreation
 from novacron.units import MIB
 from tests.api.nodes import Node, Pair
 from tests.api.projects.teams import token
-from tests.api.vm_layer import Vm, add_disk_with_data, create_vm, done
+from tests.api.vm_layer import Vm, add_disk_with_data, create_vm, create_vm_with_data, done
 
 SMALL = {"memory_bytes": 64 * MIB, "disk_bytes": MIB, "start": False}
 BACK = {"name": "back", "subnets": ["10.20.0.0/24"]}
@@ -113,6 +113,20 @@ async def test_the_parts_of_an_edit_see_each_other(node: Node, web: Vm) -> None:
     assert "data" in twice
     assert "protected" in kept
     assert gone.startswith("vm.not_found")
+
+
+async def test_an_image_is_free_once_neither_a_vm_nor_the_trash_needs_it(node: Node) -> None:
+    await create_vm_with_data(node, bytes(range(256)) * 256)
+    delete, vm = step("DELETE /cluster/images/base"), "DELETE /vms/web"
+    used, *freed = await refusals(node, delete, step(vm), delete)
+    assert "image base is in use by web" in used
+    assert freed == ["", ""]
+    *_, trashed = await refusals(node, step(f"{vm}?trash=true"), delete)
+    assert trashed.endswith("the trash of web: only the trash holds it")
+    *_, taken = await refusals(node, step(vm), create("db", image="base"), delete)
+    assert "in use by db" in taken
+    upload = step("PUT /images/upload?name=new")
+    assert await refusals(node, upload, create("db", image="new")) == ["", ""]
 
 
 async def test_what_cannot_be_judged_blocks_nothing_and_still_counts(node: Node) -> None:

@@ -235,6 +235,14 @@ def test_generated_configurations_are_valid_and_plan_nothing(cluster, dr, tofu):
     assert "2 to import, 0 to add, 0 to change" in tofu.run("plan", "-generate-config-out=new.tf")
 
 
+def test_a_vm_of_the_same_plan_may_be_covered_by_its_name_or_id(cluster, dr, tofu):
+    vm = 'name = "fresh"; memory = "64M"; state = "stopped"; disk {; name = "root"; size = "1M"; }'
+    by_name = schedule('name = "fresh"; vms = [novacron_vm.it.name]; at = "1"')
+    by_id = protection('name = "fresh"; vms = [novacron_vm.it.id]')
+    planned = tofu.plan(resource("novacron_vm.it", vm) + by_name + by_id)
+    assert [*planned.values()] == ["create"] * 3
+
+
 def test_what_is_wrong_is_refused_by_the_plan(tofu):
     said = tofu.fails(
         schedule('name = "shop_a"; project = "blog"; at = "25:00"; days = ["x"]; keep_last = -1')
