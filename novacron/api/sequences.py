@@ -153,9 +153,8 @@ class Sequences(Group):
     async def _plan_step(self, sequence: _Sequence, caller: Caller, step: Step) -> responses.Plan:
         try:
             call = self._authorize(caller, step)
-            if call.operation.name in ("image.import", "image.upload"):
-                given = dict(parse_qsl(step.path.partition("?")[2])) | step.body
-                name = given.get("name") or stored_name(str(given.get("url", "")))
+            if call.operation.name == "image.import":
+                name = step.body.get("name") or stored_name(str(step.body.get("url", "")))
                 sequence.images.add(call.full(name))
                 return unknown_plan("an image is checked only when it is imported")
             sequence.frees_disk_quota |= call.operation.name in _FREEING_DISK_QUOTA

@@ -125,8 +125,6 @@ async def test_an_image_is_free_once_neither_a_vm_nor_the_trash_needs_it(node: N
     assert trashed.endswith("the trash of web: only the trash holds it")
     *_, taken = await refusals(node, step(vm), create("db", image="base"), delete)
     assert "in use by db" in taken
-    upload = step("PUT /images/upload?name=new")
-    assert await refusals(node, upload, create("db", image="new")) == ["", ""]
 
 
 async def test_what_cannot_be_judged_blocks_nothing_and_still_counts(node: Node) -> None:

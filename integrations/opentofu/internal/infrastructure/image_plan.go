@@ -131,9 +131,9 @@ func (r image) showPlan(ctx context.Context, req resource.ModifyPlanRequest, res
 	s.Deletion = func(name string) plans.Step {
 		return plans.NewStep(api.OpClusterImageDelete, api.ClusterImageDeleteParams{Image: name}, everywhere)
 	}
-	// The node takes only the name from this step, for the VMs that follow. A URL may hold a password.
+	// The node takes only the name from this step, for the VMs that follow. So it serves an upload too.
 	if name != "" {
-		s.Creation = []plans.Step{plans.NewStep(api.OpImageUpload, api.ImageUploadParams{Name: &name}, everywhere)}
+		s.Creation = []plans.Step{plans.NewStep(api.OpImageImport, api.ImageImportParams{Name: &name}, everywhere)}
 	}
 	s.Exists = func() error {
 		_, err := readImage(ctx, c, name)
