@@ -68,6 +68,9 @@ func OnNode(node string) Option { return withHeader("Novacron-Node", node) }
 // An empty tag, as from a node of an earlier release, sets no condition.
 func IfMatch(etag string) Option { return withHeader("If-Match", etag) }
 
+// IfAbsent has a change that would overwrite a namesake refused. A node of an earlier release ignores it.
+func IfAbsent() Option { return withHeader("If-None-Match", "*") }
+
 // ETag stores the response's ETag, which may be empty.
 func ETag(into *string) Option { return func(r *request) { r.etag = into } }
 

@@ -98,7 +98,11 @@ func (m *protectionModel) save(ctx context.Context, c *client.Client, isNew bool
 	if rival, err := m.rival(ctx, c, vms); err != nil {
 		return saved, rival != "", err
 	}
-	saved, err = client.Call(ctx, c, api.OpSiteProtect, m.request(vms), client.InProject(projects.word(m.Project)))
+	options := []client.Option{client.InProject(projects.word(m.Project))}
+	if isNew {
+		options = append(options, client.IfAbsent())
+	}
+	saved, err = client.Call(ctx, c, api.OpSiteProtect, m.request(vms), options...)
 	if isNew && client.IsInDoubt(err) {
 		// The name was free, so what has it now is this one.
 		if found, _ := m.read(context.WithoutCancel(ctx), c, client.Patience(0)); found != nil {

@@ -22,7 +22,7 @@ type schedule struct{ session *frame.Session }
 
 func newSchedule(session *frame.Session) resource.Resource { return &schedule{session} }
 
-// Saving overwrites a namesake, so two resources must not both find a name free.
+// A node of an earlier release overwrites a namesake, so two resources must not both find a name free.
 var creatingSchedule sync.Mutex
 
 func (r *schedule) Create(ctx context.Context, req resource.CreateRequest, resp *resource.CreateResponse) {
@@ -79,7 +79,7 @@ func (m *scheduleModel) create(ctx context.Context, c *client.Client) (key sched
 	if err != nil {
 		return key, saved, err
 	}
-	saved, err = client.Call(ctx, c, api.OpBackupScheduleSet, m.request(key, textsOf(m.VMs)), client.InProject(key.project))
+	saved, err = client.Call(ctx, c, api.OpBackupScheduleSet, m.request(key, textsOf(m.VMs)), client.InProject(key.project), client.IfAbsent())
 	if client.IsInDoubt(err) {
 		// The name was free, so what has it now is this one.
 		if found, _ := key.readExactly(context.WithoutCancel(ctx), c, client.Patience(0)); found != nil {
