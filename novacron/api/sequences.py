@@ -158,6 +158,8 @@ class Sequences(Group):
                 sequence.images.add(call.full(name))
                 return unknown_plan("an image is checked only when it is imported")
             sequence.frees_disk_quota |= call.operation.name in _FREEING_DISK_QUOTA
+            # Even if it is refused: a client may purge the trash that holds the image.
+            sequence.has_deletions |= call.operation.name == "plan.cluster.image.delete"
             if call.operation.answer != "Plan":
                 if call.operation.name.startswith("vm.") and "name" in step.body:
                     sequence.unjudged.add(call.full(step.body["name"]))  # Such as a clone.

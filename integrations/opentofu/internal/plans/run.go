@@ -114,16 +114,16 @@ func (r *Run) Ask(ctx context.Context, steps ...Step) Verdict {
 	}
 	seen := r.accepted.Load()
 	plans, err := r.inSequence(ctx, described)
-	for err == nil && mayBeLifted(plans) {
+	// It also asks once more at the end: a step that was refused may still have made the node doubt.
+	for isLast := false; err == nil && !isLast && mayBeLifted(plans); {
 		isDeletion := described[firstRefused(plans)].Method == http.MethodDelete
-		if !r.awaitOthers(ctx, seen, isDeletion) {
-			if isDeletion && r.wasCrowded.Load() {
-				doubt(plans)
-			}
+		if isLast = !r.awaitOthers(ctx, seen, isDeletion); r.IsSilent() {
 			break
 		}
 		seen = r.accepted.Load()
-		err = r.askAgain(ctx, described, plans)
+		if err = r.askAgain(ctx, described, plans); isLast && isDeletion && r.wasCrowded.Load() {
+			doubt(plans)
+		}
 	}
 	switch {
 	case r.IsSilent(): // The apply has begun meanwhile, so the node may have counted a step twice.
@@ -240,7 +240,7 @@ func (r *Run) awaitOthers(ctx context.Context, seen int64, isDeletion bool) bool
 		}
 		time.Sleep(min(r.quiet, pollPause))
 	}
-	return r.accepted.Load() != seen && !r.IsSilent()
+	return r.accepted.Load() != seen
 }
 
 // doubt turns the refusals into what could not be checked.
