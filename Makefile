@@ -26,7 +26,7 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Install system packages before the targets that need them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-nfs test-san test-guest test-host test-matrix simulate soak bench lint lint-provider provider format native-test fuzz docs docs-provider manual lock wheel wheel-client deb deb-client deb-test-guest repository clean
+.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-nfs test-san test-guest test-host test-matrix simulate soak bench lint lint-provider provider format native-test fuzz docs docs-provider manual lock wheel wheel-client deb deb-client deb-opentofu deb-test-guest repository clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.12]'
@@ -197,13 +197,17 @@ wheel-client: ## Build the command line alone as a pure Python wheel into dist/.
 provider: ## Build the OpenTofu provider as a mirror in dist/provider. For fewer platforms: make provider PLATFORMS=host.
 	@$(MAKE) -C integrations/opentofu build
 
-deb: ## Build the Debian package for this system's release, and that of the test guest, into dist/.
+deb: ## Build the Debian package for this system's release, and those of the test guest and the OpenTofu provider, into dist/.
 	@PYTHON=/usr/bin/python3 tests/install-packages --run dh:debhelper g++:build-essential npm:npm
 	@configs/debian/build
 	@configs/debian/build-test-guest
+	@configs/debian/build-opentofu --optional
 
 deb-client: ## Build only the package novacron-client: the command line, without a node or QEMU.
 	@configs/debian/build-client
+
+deb-opentofu: ## Build only the package novacron-opentofu: the provider, where OpenTofu finds it. Needs Go.
+	@configs/debian/build-opentofu
 
 deb-test-guest: ## Build only the package novacron-test-guest, which `novacron cluster test` boots.
 	@PYTHON=/usr/bin/python3 tests/install-packages --run objcopy:binutils

@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
 from bench.harness import ROOT, BenchError
@@ -75,21 +76,39 @@ def staticcheck() -> Path:
     return from_conda_forge("staticcheck", "staticcheck", "2026.1")
 
 
-def go() -> Path:
-    """Return the Go of PATH if it has the provider's minor version, and otherwise conda-forge's.
-
-    A later one will not do: staticcheck reads only the compilers that it knows.
-    """
-    [minor] = re.findall(r"^go (\d+\.\d+)", _GO_MODULE.read_text(), re.MULTILINE)
+def go(*, or_later: bool = True) -> Path:
+    """Return the Go of PATH if it is recent enough for the provider, and otherwise conda-forge's."""
+    [minor] = re.findall(r"^go 1\.(\d+)", _GO_MODULE.read_text(), re.MULTILINE)
+    here = "this machine has none"
     if found := shutil.which("go"):
         said = subprocess.run([found, "version"], capture_output=True, text=True, check=False)
-        if f" go{minor}." in said.stdout:
+        version = re.search(r"\bgo1\.(\d+)", said.stdout)
+        if version and (version[1] == minor or (or_later and int(version[1]) > int(minor))):
             return Path(found)
-    return from_conda_forge("go-nocgo", "go", minor)
+        here = f"{found} is Go 1.{version[1]}" if version else f"{found} does not run"
+    try:
+        return from_conda_forge("go-nocgo", "go", f"1.{minor}")
+    except MissingProgramError:
+        need = "building the OpenTofu provider needs" if or_later else "staticcheck needs exactly"
+        raise MissingProgramError(
+            f"{need} Go 1.{minor}{' or later' if or_later else ''}, and {here}. Put one from "
+            "https://go.dev/dl/ in PATH, or install micromamba, with which make fetches it."
+        ) from None
+
+
+def go_for_staticcheck() -> Path:
+    """A later Go will not do: staticcheck reads only the compilers that it knows."""
+    return go(or_later=False)
 
 
 if __name__ == "__main__":
+    known: dict[str, Callable[[], Path]] = {
+        "go": go,
+        "go-for-staticcheck": go_for_staticcheck,
+        "staticcheck": staticcheck,
+        "tofu": tofu,
+    }
     try:
-        print({"go": go, "staticcheck": staticcheck, "tofu": tofu}[sys.argv[1]]())
+        print(known[sys.argv[1]]())
     except BenchError as error:
         sys.exit(str(error))

@@ -5,6 +5,7 @@ PYTHON ?= python3
 # `host` stands for the platform of this machine.
 PLATFORMS ?= linux_amd64 linux_arm64 darwin_amd64 darwin_arm64 windows_amd64
 MIRROR ?= $(ROOT)/dist/provider
+LICENCES ?= $(ROOT)/dist/provider-licences
 VERSION := $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' $(ROOT)/novacron/__init__.py)
 RELEASE := $(MIRROR)/novacron.internal/novacron/novacron/$(VERSION)
 
@@ -14,18 +15,30 @@ export GOFLAGS := -trimpath -buildvcs=false
 
 # The path of a program, which is installed at its first use.
 program = $$(cd '$(ROOT)' && '$(PYTHON)' -m bench.programs $(1))
-with_go = set -e; go=$(call program,go); PATH="$${go%/*}:$$PATH"
+with_go = set -e; go=$(call program,$(GO)); PATH="$${go%/*}:$$PATH"
+GO := go
+check: GO := go-for-staticcheck
+# Two builds at once would each compile the dependencies. Not go.mod, which Go locks itself.
+in_turn = if command -v flock >/dev/null; then exec 9<Makefile; flock 9; fi
 
-.PHONY: build check
+.PHONY: build licences check
 
 build:
-	@$(with_go); for platform in $(PLATFORMS); do \
+	@$(with_go); $(in_turn); for platform in $(PLATFORMS); do \
 	  if [ $$platform = host ]; then platform=$$(go env GOHOSTOS)_$$(go env GOHOSTARCH); fi; \
 	  export GOOS=$${platform%_*} GOARCH=$${platform#*_}; \
 	  file='$(RELEASE)'/$$platform/terraform-provider-novacron_v$(VERSION)$$(go env GOEXE); \
 	  go build -ldflags '-s -w -X main.version=$(VERSION)' -o "$$file" .; \
 	  echo "$$file"; \
 	done
+
+# Those of the modules that the provider is linked with.
+licences:
+	@$(with_go); modules=$$(go list -deps -f '{{with .Module}}{{if .Version}}{{.Path}}@{{.Version}} {{.Dir}}{{end}}{{end}}' .); \
+	  echo "$$modules" | sort -u | while read -r module folder; do \
+	    mkdir -p '$(LICENCES)'/"$$module"; \
+	    find "$$folder" -maxdepth 1 -type f \( -iname 'licen[cs]e*' -o -iname 'notice*' \) -exec install -m644 {} '$(LICENCES)'/"$$module" \; ; \
+	  done
 
 check:
 	@$(with_go); files=$$("$$(go env GOROOT)/bin/gofmt" -l .); \

@@ -79,10 +79,10 @@ def cached(name: str, inputs: str, build: Callable[[Path], object]) -> Path:
     return directory
 
 
-def sources_digest() -> str:
+def sources_digest(sources: tuple[str, ...] = PACKAGED) -> str:
     digest = hashlib.sha256()
     for path in sorted(files()):
-        if path.parts[0] in PACKAGED:
+        if any(map(path.is_relative_to, sources)):
             digest.update(bytes(path) + (CHECKOUT / path).read_bytes())
     return digest.hexdigest()
 
@@ -194,6 +194,14 @@ def client_package() -> Path:
     """The package novacron-client, which serves every Debian release."""
     script = CHECKOUT / "configs/debian/build-client"
     [found] = cached("package-client", sources_digest(), lambda into: run(script, into)).iterdir()
+    return found
+
+
+def provider_package() -> Path:
+    """The package novacron-opentofu, which serves every Debian release."""
+    script = CHECKOUT / "configs/debian/build-opentofu"
+    digest = sources_digest(("configs/debian", "integrations/opentofu", "pyproject.toml"))
+    [found] = cached("package-opentofu", digest, lambda into: run(script, into)).iterdir()
     return found
 
 

@@ -80,8 +80,8 @@ def test_each_suite_offers_its_packages_until_the_index_is_changed(tmp_path: Pat
     assert offered_versions(repository, "trixie") == []
 
 
-@pytest.mark.parametrize("name", ["novacron-client", "novacron-test-guest"])
-def test_both_suites_offer_the_client_and_the_test_guest(tmp_path: Path, name: str) -> None:
+@pytest.mark.parametrize("name", ["novacron-client", "novacron-opentofu", "novacron-test-guest"])
+def test_both_suites_offer_a_package_that_serves_both(tmp_path: Path, name: str) -> None:
     repository = tmp_path / "repository"
     run(SCRIPT, KEY, repository, package(tmp_path, "0.2.0+1", name)).check_returncode()
     for suite in "bookworm", "trixie":
