@@ -274,6 +274,12 @@ class StaleETagError(ApiError, ConflictError):
     code = "api.stale_etag"
 
 
+class AlreadyExistsError(StaleETagError):
+    """The resource exists, and the request has ``If-None-Match: *``."""
+
+    code = "api.exists"
+
+
 class RateLimitedError(ApiError, LimitError):
     """The caller sends more than ``api.rate_limit`` allows."""
 

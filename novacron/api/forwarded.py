@@ -26,6 +26,7 @@ from novacron.orchestration.nodes.calls import (
     CALL,
     CALL_ONCE,
     IF_MATCH,
+    IF_NONE_MATCH,
     OF_MEMBER,
     STREAM,
     AttemptQuery,
@@ -99,6 +100,7 @@ class ForwardedCalls:
         async def authorize_and_run_operation(facts: JsonObject) -> JsonObject:
             operation, caller, request = _parse_request(self._operations, node, body)
             caller.if_match = body.if_match or ()
+            caller.if_none_match = body.name.startswith(IF_NONE_MATCH)
             if RULES[operation.action].changes:
                 caller.facts = facts
             work = partial(self._run_in_callers_projects, operation, caller, request)
@@ -262,7 +264,8 @@ def _parse_request(
 ) -> tuple[Any, Caller, Any]:
     """Parse a forwarded request into operation, caller and record, or raise StreamInvalidError."""
     try:
-        row = rows[body.name.removeprefix(IF_MATCH).removeprefix(OF_MEMBER)]
+        name = body.name.removeprefix(IF_MATCH).removeprefix(IF_NONE_MATCH)
+        row = rows[name.removeprefix(OF_MEMBER)]
         # The node that has the client filters and pages a list.
         record = getattr(row, "handler_record", row.request_record)()
         request = record.model_validate(body.request)

@@ -28,7 +28,7 @@ from novacron.api.errors import (
     UpgradeRequiredError,
 )
 from novacron.api.operations.caller import Caller, refusal_error
-from novacron.api.operations.conditional import read_if_match
+from novacron.api.operations.conditional import check_if_none_match, read_if_match
 from novacron.api.operations.operation import (
     Services,
     add_node_prefix,
@@ -235,6 +235,11 @@ class ApiGate:
         if find_header(call.scope["headers"], b"if-match") is not None:
             operation = next((one for one in self.router.operations if one.name == call.name), None)
             caller.if_match = read_if_match(operation, call.scope["headers"])
+        # Browsers and caches send it with reads, which may ignore it.
+        has_none_match = find_header(call.scope["headers"], b"if-none-match") is not None
+        if has_none_match and RULES[action].changes:
+            check_if_none_match(call.name, call.scope["headers"])
+            caller.if_none_match = True
         if stream or call.scope["state"].get("lasts"):
             # Only for streams: this creates a reference cycle that needs the garbage collector.
             call.scope["state"]["authenticate"] = (

@@ -14,7 +14,7 @@ from novacron.api.logins.relay import RelayedRequest, RelayedResponse
 from novacron.api.operations.tokens import RELAYED_IF_NEEDED
 from novacron.api.rest.call import PREFIX
 from novacron.http.asgi import Message, Scope, find_header
-from novacron.orchestration.nodes.calls import IF_MATCH
+from novacron.orchestration.nodes.calls import IF_MATCH, IF_NONE_MATCH
 
 if TYPE_CHECKING:
     from novacron.api.gate import ApiGate
@@ -54,7 +54,8 @@ def _as_http_request(gate: ApiGate, node: str, body: bytes) -> tuple[Scope, byte
     }
     try:
         relayed = RelayedRequest.model_validate_json(body)
-        operation, fields = operations[relayed.name.removeprefix(IF_MATCH)], dict(relayed.request)
+        called = relayed.name.removeprefix(IF_MATCH).removeprefix(IF_NONE_MATCH)
+        operation, fields = operations[called], dict(relayed.request)
         in_path = {name: str(fields.pop(name)) for name in operation.path_fields}
         if any("/" in value for value in in_path.values()):
             raise ValueError("a field would lead to another operation")
@@ -68,6 +69,7 @@ def _as_http_request(gate: ApiGate, node: str, body: bytes) -> tuple[Scope, byte
         ) from None
     bearer = [(b"authorization", f"Bearer {relayed.credential}".encode())]
     condition = [(b"if-match", tag.encode()) for tag in relayed.if_match]
+    condition += [(b"if-none-match", b"*")] if relayed.name.startswith(IF_NONE_MATCH) else []
     query = {} if operation.has_body else fields
     texts = {name: one if isinstance(one, str) else json.dumps(one) for name, one in query.items()}
     scope = {

@@ -1,7 +1,8 @@
-"""The ``If-Match`` of the running API call, for the code that alone can check it atomically.
+"""The running API call's ``If-Match`` or ``If-None-Match``, for the code that checks it atomically.
 
 Whatever writes a record calls :func:`check` inside its compare-and-swap, and whatever builds a
 response from a record calls :func:`show`. Both do nothing outside a call about that kind of record.
+Whatever creates something without a tag, or never overwrites, calls :func:`check_absent`.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Any, Literal
 
 import trio
 
-from novacron.errors import StaleETagError
+from novacron.errors import AlreadyExistsError, StaleETagError
 from novacron.parsing.entity_tags import ANY, is_tag
 
 Kind = Literal[
@@ -31,6 +32,8 @@ Kind = Literal[
     "data network",
 ]
 
+Created = Kind | Literal["disk", "snapshot", "grant", "pool", "backup target", "alert receiver"]
+
 _current: ContextVar[Condition | None] = ContextVar("condition", default=None)
 
 
@@ -38,8 +41,15 @@ class Condition:
     """One call's *tags*, none if it is unconditional, and the tag of its response."""
 
     def __init__(
-        self, operation: str, kind: Kind, tags: tuple[str, ...], tag_of: Callable[[Any], str]
+        self,
+        operation: str,
+        kind: Kind | None,
+        tags: tuple[str, ...],
+        tag_of: Callable[[Any], str],
+        absent: Created | None = None,
     ) -> None:
+        self.absent = absent
+        """What the call may only create, because it has ``If-None-Match: *``."""
         self.operation = operation
         self.kind = kind
         self.tags = tags
@@ -72,13 +82,31 @@ def _of_this_call() -> Condition | None:
 
 
 def is_conditional(kind: Kind) -> bool:
-    """Return whether the call changes a record of *kind* under ``If-Match``."""
+    """Return whether the call changes a record of *kind* under a condition."""
+    if (condition := _of_this_call()) is None:
+        return False
+    return condition.absent == kind or (condition.kind == kind and bool(condition.tags))
+
+
+def only_creates(operation: str) -> bool:
+    """Return whether the call is *operation*, and has ``If-None-Match: *``."""
     condition = _of_this_call()
-    return condition is not None and condition.kind == kind and bool(condition.tags)
+    return condition is not None and condition.operation == operation and bool(condition.absent)
+
+
+def check_absent(kind: Created, *, exists: bool) -> None:
+    """Raise AlreadyExistsError if the call may only create the *kind* of thing that *exists*."""
+    if exists and (condition := _of_this_call()) is not None and condition.absent == kind:
+        raise AlreadyExistsError(
+            f"the {kind} already exists",
+            why="a request with If-None-Match only creates; this one has changed nothing",
+            remedy="choose another name, or read it and change it without that header",
+        )
 
 
 def check(kind: Kind, record: object) -> None:
     """Raise StaleETagError unless the call may replace *record*; None if there is none."""
+    check_absent(kind, exists=bool(record))
     condition = _of_this_call()
     if condition is not None and condition.kind == kind and condition.tags:
         require_match(kind, condition.tags, None if record is None else condition.tag_of(record))

@@ -107,7 +107,12 @@ class Grants:
     async def grant(self, project: str, name: str, role: Role) -> None:
         project = await self._project_name(project)
         grant = await self._new_grant(project, role)
-        await self._change_user(name, lambda user: self._with_grant(user, project, grant))
+
+        def with_grant(user: User) -> User:
+            conditions.check_absent("grant", exists=project in self._live_grants(user))
+            return self._with_grant(user, project, grant)
+
+        await self._change_user(name, with_grant)
 
     async def revoke(self, project: str, name: str) -> None:
         project = await self._project_name(project)
@@ -226,7 +231,7 @@ class Grants:
         self, name: str, change: Callable[[Group], Group]
     ) -> responses.GroupView:
         def plan(stored: Group | None) -> Group | None:
-            conditions.check("group", stored)
+            conditions.check("group", stored if stored and self._has_roles(stored) else None)
             group = change(stored or Group(name=name))
             return group if self._has_roles(group) else None
 

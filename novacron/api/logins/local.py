@@ -188,6 +188,7 @@ class LocalUsers:
         user = User(created_at=clock.wall(), generation=new_generation(), role=role)
 
         def create(account: Account) -> Changes:
+            conditions.check_absent("user", exists=account.user is not None)
             if account.user is not None:
                 raise AccountConflictError(
                     f"user {name} already exists",

@@ -30,7 +30,7 @@ from novacron.network.errors import RequestFailedError
 from novacron.network.session import STATUS_STARTING, STATUS_UNKNOWN_METHOD
 from novacron.orchestration.frame.peer_calls import PeerMessage
 from novacron.orchestration.frame.peers import MAX_SILENT_PINGS
-from novacron.orchestration.nodes.calls import IF_MATCH
+from novacron.orchestration.nodes.calls import IF_MATCH, IF_NONE_MATCH
 from novacron.orchestration.nodes.forwarder import error_from_problem
 from novacron.pacing.rates import address_key
 from novacron.security.access.token_policy import PREFIX as NODE_TOKEN_PREFIX
@@ -61,6 +61,7 @@ class Caller(Protocol):
     credential: str
     source: str
     if_match: tuple[str, ...]
+    if_none_match: bool
     etag: str
 
     def note_refusal(self, error: NovaCronError) -> None: ...
@@ -103,9 +104,10 @@ class VoterRelay:
         if service.collections.is_voter() and not first:
             return None
         fields = request.model_dump(mode="json", exclude_unset=True)
+        prefix = IF_MATCH if caller.if_match else IF_NONE_MATCH if caller.if_none_match else ""
         message = RelayedRequest(
             # An earlier release would ignore the condition, and so must not know the name.
-            name=IF_MATCH + name if caller.if_match else name,
+            name=prefix + name,
             request=fields,
             credential=credential,
             address=caller.source,

@@ -28,6 +28,7 @@ class Caller:
         "facts",
         "here",
         "if_match",
+        "if_none_match",
         "page",
         "person",
         "principal",
@@ -51,6 +52,7 @@ class Caller:
         self.refusal: dict[str, str] | None = None  # See note_refusal.
         self.takes_json_text = False  # Whether a response may have a field as JsonText.
         self.if_match: tuple[str, ...] = ()  # The tags of that header, without quotes.
+        self.if_none_match = False  # Whether the change may only create.
         self.etag = ""  # Of the resource in the response.
         self.page: WantedPage | None = None  # Lets a handler skip what a paged list will drop.
         # The gate sets these three; a forwarded call has none of them.

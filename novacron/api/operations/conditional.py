@@ -1,4 +1,4 @@
-"""Which operations give an ``ETag`` and take ``If-Match``; every other refuses that header.
+"""Which operations give an ``ETag`` and take a condition; every other change refuses one.
 
 The check itself is made where the record is written: see :mod:`novacron.tasks.conditions`.
 """
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Handler, Operation, Response, Services
     from novacron.http.asgi import Headers
-    from novacron.tasks.conditions import Kind
+    from novacron.tasks.conditions import Created, Kind
 
 TAGGED_RESPONSES: Final[dict[str, Kind]] = {
     "Vm": "VM",
@@ -70,6 +70,30 @@ CONDITIONAL_CHANGES: Final[dict[str, Kind]] = {
 }
 """By an operation's name, the kind of resource whose tag it checks."""
 
+_CREATIONS: Final[dict[Created, str]] = {
+    "VM": "vm.create vm.clone replica.clone backup.restore",
+    "disk": "vm.disk.add",
+    "snapshot": "vm.snapshot",
+    "network": "network.create",
+    "project": "project.create",
+    "pool": "pool.add pool.add_shared pool.add_lvm",
+    "backup target": "backup.target.add",
+    "backup schedule": "backup.schedule.set",
+    "protection": "site.protect",
+    "site": "site.add site.join",
+    "source": "source.add",
+    "user": "user.add",
+    "grant": "grant.set",
+    "group": "group.map",
+    "identity provider": "provider.set",
+    "data network": "cluster.data_network.set",
+    "alert receiver": "alert.receiver.add",
+}
+CREATIONS: Final[dict[str, Created]] = {
+    name: kind for kind, names in _CREATIONS.items() for name in names.split()
+}
+"""By an operation's name, what must not exist if it has ``If-None-Match: *``."""
+
 
 def gives_etag(operation: Operation) -> bool:
     return (
@@ -98,28 +122,45 @@ def read_if_match(operation: Operation | None, headers: Headers) -> tuple[str, .
         raise InvalidRequestError([("header.If-Match", str(exc))]) from None
 
 
+def check_if_none_match(name: str, headers: Headers) -> None:
+    """Raise InvalidRequestError unless the change *name* can obey the header that it has."""
+    lines = {value.strip() for header, value in headers if header.lower() == b"if-none-match"}
+    if name not in CREATIONS:
+        why = f"{name} cannot check it, and has done nothing; omit the header"
+    elif lines != {ANY.encode()}:
+        why = "a change takes only *, which means that the resource must not exist"
+    elif any(header.lower() == b"if-match" for header, _ in headers):
+        why = "it excludes If-Match; send one of them"
+    else:
+        return
+    raise InvalidRequestError([("header.If-None-Match", why)])
+
+
 def _cannot_check_error(name: str) -> InvalidRequestError:
     why = f"{name} cannot check an ETag, and has done nothing; omit the header"
     return InvalidRequestError([("header.If-Match", why)])
 
 
 def conditional(services: Services, operation: Operation, handler: Handler) -> Handler:
-    """Return *handler*, local or forwarding, so that it obeys ``if_match`` and sets ``etag``."""
+    """Return *handler*, local or forwarding, so that it obeys the conditions and sets ``etag``."""
     kind = CONDITIONAL_CHANGES.get(operation.name) or TAGGED_RESPONSES.get(operation.answer)
-    return handler if kind is None else partial(_run, services, operation, kind, handler)
+    if kind is None and operation.name not in CREATIONS:
+        return handler
+    return partial(_run, services, operation, kind, handler)
 
 
 async def _run(
     services: Services,
     operation: Operation,
-    kind: Kind,
+    kind: Kind | None,
     handler: Handler,
     caller: Caller,
     request: Any,
 ) -> Response:
     is_read = operation.method == "GET"
     tags = () if is_read else caller.if_match
-    condition = Condition(operation.name, kind, tags, partial(_tag, services, kind))
+    absent = CREATIONS.get(operation.name) if caller.if_none_match else None
+    condition = Condition(operation.name, kind, tags, partial(_tag, services, kind), absent)
     here = services.orchestration if tags and handler is operation.handler else None
     if kind == "VM" and here is not None and here.available:
         # Only so that the caller need not wait for a task, or meet a refusal that follows from
@@ -137,7 +178,7 @@ async def _run(
         )
     if gives_etag(operation) and not getattr(request, "dry_run", False):
         caller.etag = condition.response_tag(response.get("name"))
-    if is_read and caller.if_match:
+    if kind and is_read and caller.if_match:
         _check_read(kind, caller)
     return response
 
@@ -169,7 +210,8 @@ def _check_read(kind: Kind, caller: Caller) -> None:
     require_match(kind, caller.if_match, caller.etag)
 
 
-def _tag(services: Services, kind: Kind, record: Any) -> str:
+def _tag(services: Services, kind: Kind | None, record: Any) -> str:
+    assert kind is not None
     if kind != "VM":
         return record_tag(kind, record)
     from novacron.orchestration.host.vm_tag import vm_tag

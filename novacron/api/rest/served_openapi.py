@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final, cast
 
 from novacron import responses
-from novacron.api.operations.conditional import gives_etag, takes_if_match
+from novacron.api.operations.conditional import CREATIONS, gives_etag, takes_if_match
 from novacron.api.operations.operation import Operation, Services
 from novacron.api.rest.call import PREFIX, SESSION_PATH
 from novacron.api.rest.openapi import build_document, describe_stream, json_content, name_call
@@ -31,6 +31,7 @@ HEADERS: Final = {
     "Novacron-User": "The person using the token, percent-encoded, for the audit log.",
     "Idempotency-Key": "A unique text of up to 255 printable ASCII characters, such as a UUID. A repeat of the request with this key returns the first result, and changes nothing.",
     "If-Match": "The `ETag` of an earlier read. If the resource has changed since, the call is refused with 412.",
+    "If-None-Match": "`*`: only create. If the resource exists, the call is refused with 412.",
     "traceparent": "The caller's trace (W3C Trace Context).",
 }
 RESPONSE_HEADERS: Final = {
@@ -97,6 +98,7 @@ def request_headers(row: Operation | StreamOperation) -> list[str]:
         "Novacron-User": RULES[row.action].changes,
         "Idempotency-Key": isinstance(row, Operation) and row.takes_idempotency_key,
         "If-Match": isinstance(row, Operation) and takes_if_match(row),
+        "If-None-Match": isinstance(row, Operation) and row.name in CREATIONS,
         "traceparent": True,
     }
     return [name for name, applies in has_effect.items() if applies]
@@ -117,7 +119,7 @@ def _header_parameter(name: str) -> Object:
 
 
 def _add_conditions_and_replays(answers: Object, operation: Operation) -> None:
-    """Add the :data:`RESPONSE_HEADERS` that *operation* sends, and its status for a stale ETag."""
+    """Add the :data:`RESPONSE_HEADERS` that *operation* sends, and its status for a condition."""
     sends = {"ETag": gives_etag(operation), "Idempotent-Replayed": operation.takes_idempotency_key}
     if headers := {
         name: {"description": RESPONSE_HEADERS[name], "schema": {"type": "string"}}
@@ -125,7 +127,7 @@ def _add_conditions_and_replays(answers: Object, operation: Operation) -> None:
         if applies
     }:
         answers[str(operation.status)]["headers"] = headers
-    if takes_if_match(operation):
+    if takes_if_match(operation) or operation.name in CREATIONS:
         answers["412"] = _ERROR
 
 

@@ -8,6 +8,7 @@ from novacron.errors import ConflictError, InvalidError, MonitoringError, NotFou
 from novacron.monitoring.alerts.definition import ReceiverDefinition
 from novacron.monitoring.alerts.records import RECEIVERS, ReceiverRecord, sealing_context
 from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.tasks import conditions
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -77,7 +78,12 @@ class ReceiverStore:
             to=definition.to,
             sealed=await secrets.seal(definition.model_dump_json(), sealing_context(name)),
         )
-        await collections.update(RECEIVERS, name, lambda _: record)
+
+        def replace(old: ReceiverRecord | None) -> ReceiverRecord:
+            conditions.check_absent("alert receiver", exists=old is not None)
+            return record
+
+        await collections.update(RECEIVERS, name, replace)
         return _view(name, record)
 
     async def remove(self, name: str) -> responses.Deleted:

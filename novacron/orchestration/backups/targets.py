@@ -33,6 +33,7 @@ from novacron.orchestration.host.promises import Change, Loss, RecordChange
 from novacron.pacing import stalls
 from novacron.parsing.project_names import project_of
 from novacron.security.access.scope import ProjectScope
+from novacron.tasks import conditions
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Resource, Traits
@@ -125,6 +126,7 @@ class BackupTargets:
         target.location.check(what)
 
         def replace(old: Target | None) -> Target:
+            conditions.check_absent("backup target", exists=old is not None)
             if old is not None and old.location.url != target.location.url:
                 raise VmConflictError(
                     what,

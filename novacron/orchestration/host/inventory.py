@@ -17,6 +17,7 @@ from novacron.orchestration.host.device_limits import remembering_removed
 from novacron.orchestration.host.project_index import ProjectIndex
 from novacron.orchestration.host.relations import with_current_names, without_dependency
 from novacron.parsing.project_names import in_project, project_of
+from novacron.tasks import conditions
 from novacron.tasks.references import as_name, find, may_be_prefix, name_bits, unknown_error
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.units import VmId
@@ -155,6 +156,7 @@ class Inventory:
                 raise VmConflictError(f"the name {name} is taken", why=record.notice)
         for vm in self.vms_named(name):
             if vm.id != except_id and not is_released(name):
+                conditions.check_absent("VM", exists=True)
                 raise VmConflictError(
                     f"VM {vm.name} already exists",
                     remedy=f"choose another name; `novacron vm show {vm.name}` shows the existing VM",

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from novacron.orchestration.frame.cluster_records import is_released
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
+from novacron.tasks import conditions
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import NO_VM_ID
@@ -54,6 +55,7 @@ class VmNameGuard:
     def _check_name_free_locally(self, name: str) -> None:
         self._inventory.check_name(name)
         if name.lower() in self._reserved:
+            conditions.check_absent("VM", exists=True)
             raise VmConflictError(
                 f"VM {name} already exists",
                 why="another operation is assigning that name right now",

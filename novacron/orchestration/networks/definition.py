@@ -19,6 +19,7 @@ from novacron.orchestration.networks.addresses import (
 from novacron.orchestration.networks.guest_network import GuestNetwork
 from novacron.pacing import clock
 from novacron.parsing.project_names import name_for, project_of, short_name
+from novacron.tasks import conditions
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.networks.drivers import USER_NETWORK
 
@@ -140,6 +141,7 @@ def check_ipv6_mtu(network: GuestNetwork, what: str) -> None:
 def check_new(network: GuestNetwork, others: Collection[GuestNetwork], what: str) -> None:
     """Raise VmConflictError if a new network cannot exist beside *others*."""
     if any(other.name == network.name for other in others):
+        conditions.check_absent("network", exists=True)
         raise VmConflictError(
             f"network {network.name} already exists",
             remedy=f"choose another name; `novacron network show {network.name}` shows the existing one",

@@ -109,6 +109,8 @@ OF_MEMBER: Final = "member:"
 response, and so must take it for an unknown operation."""
 IF_MATCH: Final = "if-match:"
 """Precedes the name of a conditional change, whose condition an earlier release would ignore."""
+IF_NONE_MATCH: Final = "if-none-match:"
+"""Precedes the name of a change that may only create. Release 290191266 would overwrite."""
 
 
 class ForwardedRequest(PeerMessage):

@@ -37,6 +37,7 @@ from novacron.orchestration.nodes import vm_lookup
 from novacron.orchestration.nodes.calls import (
     CALL,
     IF_MATCH,
+    IF_NONE_MATCH,
     KEYED_CALL,
     OF_MEMBER,
     STREAM,
@@ -262,6 +263,8 @@ class Forwarder:
     ) -> JsonObject:
         if tags := conditions.take_for_peer(request.name.rpartition(":")[2]):
             request = request.model_copy(update={"name": IF_MATCH + request.name, "if_match": tags})
+        elif conditions.only_creates(request.name.rpartition(":")[2]):
+            request = request.model_copy(update={"name": IF_NONE_MATCH + request.name})
         trial = current_trial() if request.name.rpartition(":")[2].startswith("plan.") else None
         if trial is not None:
             assumed = trial.assumptions.model_dump(mode="json")

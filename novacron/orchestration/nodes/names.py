@@ -30,6 +30,7 @@ from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.nodes.vm_lookup import ambiguous_name
 from novacron.parsing.project_names import short_name
 from novacron.record import Record
+from novacron.tasks import conditions
 from novacron.tasks.references import as_name
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmNotFoundError
@@ -100,6 +101,7 @@ class VmNameRegistry:
             else ()
         ):
             if claim.state != "reserving":
+                conditions.check_absent("VM", exists=True)
                 raise _name_taken_error(name, claim)
 
     async def reserve(self, name: str, vm_id: VmId) -> None:
@@ -124,6 +126,7 @@ class VmNameRegistry:
                 for claim in await self._query_claims(name, record):
                     # A rival that has not committed yet must also win this race.
                     if claim.state != "reserving" or (record and claim.vm_id in record.vms):
+                        conditions.check_absent("VM", exists=True)
                         raise _name_taken_error(name, claim)
             expected = [VM_NAMES.expect(key, revision)]
             if await collections.commit(expected, [own], within=RESERVE_SECONDS):
@@ -138,6 +141,7 @@ class VmNameRegistry:
             for claim in claims:
                 late = trio.current_time() >= deadline
                 if claim.state != "reserving" or claim.vm_id < vm_id or late:
+                    conditions.check_absent("VM", exists=True)
                     raise _name_taken_error(name, claim)
             await trio.sleep(RETRY_SECONDS)
 

@@ -513,6 +513,7 @@ def listed(names: Collection[str]) -> str:
 
 def _check_absent(name: str, record: Project | None) -> None:
     if or_default(name, record) is not None:
+        conditions.check_absent("project", exists=True)
         raise VmConflictError(
             f"project {name} already exists",
             remedy=f"choose another name, or change it: novacron project edit {name}",

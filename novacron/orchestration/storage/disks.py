@@ -35,6 +35,7 @@ from novacron.orchestration.vms.trash.entries import (
 from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_entry
 from novacron.parsing.project_names import short_name
 from novacron.parsing.text import format_size
+from novacron.tasks import conditions
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
@@ -624,6 +625,7 @@ def check_disk_name(name: str) -> None:
 def _check_new_disk_name(vm: Vm, name: str) -> None:
     check_disk_name(name)
     if any(disk.name.lower() == name.lower() for disk in vm.disks):
+        conditions.check_absent("disk", exists=True)
         raise VmConflictError(
             f"{vm.name} already has a disk named {name}", remedy="choose another name"
         )

@@ -37,6 +37,7 @@ from novacron.orchestration.storage.fence_reports import FenceReports
 from novacron.orchestration.storage.pools import PoolService
 from novacron.orchestration.storage.requests import AddSharedPool
 from novacron.pacing import clock
+from novacron.tasks import conditions
 from novacron.vm.errors import VmConflictError
 from novacron.vm.qemu.access import DEFAULT_USER
 from novacron.vm.storage import shared_directory
@@ -134,6 +135,9 @@ class SharedPools:
         collections = await self._cluster.start()
         known = await collections.read_all(SHARED_POOLS)
         before = known[name] if name in known and known[name].id else None
+        conditions.check_absent(
+            "pool", exists=before is not None or name in self._pools.configured()
+        )
         if before is not None and before.path != path:
             raise VmConflictError(
                 what,
@@ -156,6 +160,7 @@ class SharedPools:
         id, stamp = await self._pools.in_thread(pool, shared_directory.initialize)
 
         def replace(old: SharedPool | None) -> SharedPool:
+            conditions.check_absent("pool", exists=bool(old and old.id))
             if old is not None and old.id not in ("", id, before and before.id):
                 raise VmConflictError(what, why="it was just added with another directory")
             return SharedPool(path=path, id=id, stamp=stamp, asked_at=clock.wall())

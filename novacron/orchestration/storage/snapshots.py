@@ -30,6 +30,7 @@ from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.shared_volumes import with_leftovers, without_leftovers
 from novacron.orchestration.vms.trash.entries import with_snapshot_added, without_snapshot
 from novacron.orchestration.vms.trash.store import pools_of_vm
+from novacron.tasks import conditions
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
@@ -217,6 +218,7 @@ class Snapshots:
     async def _check_can_create(self, vm: Vm, arguments: SnapshotTask) -> None:
         for snapshot in vm.visible_snapshots():
             if snapshot.name.lower() == arguments.name.lower():
+                conditions.check_absent("snapshot", exists=True)
                 raise VmConflictError(
                     f"{vm.name} already has a snapshot named {snapshot.name}",
                     remedy=f"choose another name, or delete the snapshot: novacron vm snapshots {vm.name} --delete {snapshot.name}",

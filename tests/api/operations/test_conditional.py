@@ -1,4 +1,4 @@
-"""ETag and If-Match on real nodes: every operation that takes the header, and the races."""
+"""ETag, If-Match and If-None-Match on real nodes: every operation that takes the header, and the races."""
 
 from __future__ import annotations
 
@@ -38,6 +38,8 @@ from tests.vm.backups.repositories import isolate_restic, quick_repository
 from tests.waiting import DEADLINE
 
 STALE, STALE_CODE = f'"{tag_of("stale")}"', "api.stale_etag"
+NEW = "If-None-Match"
+"""In place of a tag, it sends that header."""
 ROWS = {row.name: row for row in OPERATIONS}
 
 _REFUSING = {
@@ -83,7 +85,7 @@ async def send(at: Visitor, name: str, tag: str | None = None, /, **fields: Any)
     rest = {key: value for key, value in fields.items() if key not in row.path_fields}
     query = "" if row.has_body else f"?{httpx.QueryParams(rest)}"
     route = f"{row.method} {row.path.format(**fields)}{query}"
-    headers = {} if tag is None else {"if-match": tag}
+    headers = {} if tag is None else {NEW: "*"} if tag == NEW else {"if-match": tag}
     return await at.send(route, rest if row.has_body else None, headers)
 
 
@@ -104,6 +106,16 @@ async def etag(at: Visitor, path: str) -> str:
 
 def assert_stale(response: httpx.Response) -> None:
     assert (response.status_code, response.json().get("code")) == (412, STALE_CODE), response.text
+
+
+def assert_exists(response: httpx.Response) -> None:
+    assert (response.status_code, response.json().get("code")) == (412, "api.exists"), response.text
+
+
+async def create_once(at: Visitor, name: str, /, **fields: Any) -> httpx.Response:
+    created = await ok(at, name, NEW, **fields)
+    assert_exists(await send(at, name, NEW, **fields))
+    return created
 
 
 class Walk:
@@ -153,6 +165,7 @@ async def walk_vm(admin: Visitor) -> None:
     for name in ("vm.snapshot", "vm.restore", "vm.revert", "vm.snapshot.delete"):
         await change(name, same=True, **{"name" if name == "vm.snapshot" else "snapshot": "s"})
     await change("vm.disk.add", name="data", size_bytes=MIB)
+    assert_exists(await send(admin, "vm.disk.add", NEW, vm="web", name="data", size_bytes=MIB))
     await change("vm.disk.resize", disk="data", size_bytes=2 * MIB)
     await change("vm.disk.limit", disk="data", limit_iops=100)
     await change("vm.disk.move", disk="data", pool="fast")
@@ -210,7 +223,7 @@ async def walk_records(admin: Visitor) -> None:
         assert await etag(admin, "/cluster/images/base") == change.tag
         await change(name)
 
-    created = await ok(admin, "project.create", name="shop")
+    created = await create_once(admin, "project.create", name="shop")
     change = Walk(admin, created.headers["etag"], project="shop")
     await change("project.edit", cpus=4)
     await change("project.rename", name="store")
@@ -221,7 +234,7 @@ async def walk_records(admin: Visitor) -> None:
         "project.edit", project="default", vms=9
     )
 
-    added = await ok(admin, "user.add", name="ada", password=PASSWORD, role="viewer")
+    added = await create_once(admin, "user.add", name="ada", password=PASSWORD, role="viewer")
     await admin.log_in("ada")
     change = Walk(admin, added.headers["etag"], user="ada")
     await change("user.edit", role="operator")
@@ -232,24 +245,25 @@ async def walk_records(admin: Visitor) -> None:
     change.assert_covers("user")
 
     assert_stale(await send(admin, "group.map", "*", group="ops", role="viewer"))
-    mapped = await ok(admin, "group.map", group="ops", role="viewer")
+    mapped = await create_once(admin, "group.map", group="ops", role="viewer")
     change = Walk(admin, mapped.headers["etag"], group="ops")
     await change("group.map", role="operator")
     await change("group.unmap")
 
-    await ok(admin, "site.add", name="dr", storage_bytes=MIB)
+    await create_once(admin, "site.add", name="dr", storage_bytes=MIB)
     change = Walk(admin, await etag(admin, "/sites/dr"), site="dr")
     await change("site.edit", may_start=True)
     await change("site.revoke")
 
     change = Walk(admin, await etag(admin, "/cluster/data-network"))
     await change("cluster.data_network.set", subnet="127.0.0.0/8")
+    assert_exists(await send(admin, "cluster.data_network.set", NEW, subnet="127.0.0.0/9"))
     await change("cluster.data_network.remove")
 
     with serving(Standard) as provider:
         client = {"issuer": provider.issuer, "client_id": "novacron", "client_secret": SECRET}
         assert_stale(await send(admin, "provider.set", "*", **client))
-        await ok(admin, "provider.set", **client)
+        await create_once(admin, "provider.set", **client)
         change = Walk(admin, await etag(admin, "/provider"))
         await change("provider.set", **client, label="ID")
         await change("provider.edit", label="Login")
@@ -277,6 +291,17 @@ async def refusals_and_spellings(admin: Visitor) -> None:
         assert response.json()["errors"][0]["where"] == "header.If-Match", response.url
     assert await etag(admin, "/vms/web") == tag
 
+    for route, headers in (
+        ("DELETE /vms/web", {NEW: "*"}),
+        ("POST /projects", {NEW: tag}),
+        ("POST /backup-schedules", {NEW: "*", "if-match": "*"}),
+    ):
+        [error] = (await admin.send(route, None, headers)).json()["errors"]
+        assert error["where"] == "header.If-None-Match", route
+    assert (await admin.send("GET /vms/web", None, {NEW: tag})).status_code == 200
+    await create_once(admin, "vm.snapshot", vm="web", name="once")
+    assert_exists(await send(admin, "vm.clone", NEW, vm="web", name="web"))
+
 
 async def follow_the_guide(node: Node) -> None:
     page = await trio.Path(Path(__file__).parents[3], "docs/guide/api-changes.md").read_text()
@@ -301,6 +326,9 @@ async def by_grpc(node: Node) -> None:
         status, _, trailers = await failure(client.call("VmEdit", vm="web", cpus=4))
         assert (status, trailers["novacron-code"]) == ("ABORTED", STALE_CODE)
         assert (await failure(client.call("VmPause", vm="web")))[0] == "INVALID_ARGUMENT"
+        client.options["metadata"] = [*bearer, ("if-none-match", "*")]
+        status, _, trailers = await failure(client.call("VmSnapshot", vm="web", name="once"))
+        assert (status, trailers["novacron-code"]) == ("ABORTED", "api.exists")
 
 
 @pytest.mark.slow
@@ -309,7 +337,7 @@ async def test_each_change_on_one_node_needs_the_current_tag(tmp_path: Path) -> 
     settings = {"vm.pools": {"fast": str(tmp_path / "fast")}}
     async with running(tmp_path / "node", settings) as node:
         admin = admin_of(node)
-        await ok(admin, "network.create", name="lan", bridge="br0")
+        await create_once(admin, "network.create", name="lan", bridge="br0")
         await walk_vm(admin)
         await refusals_and_spellings(admin)
         await by_grpc(node)
@@ -326,7 +354,7 @@ async def test_each_change_on_one_node_needs_the_current_tag(tmp_path: Path) -> 
         assert (await vm_layer.ended(node, waiting))["error"]["code"] == STALE_CODE
 
 
-async def race(*calls: Any) -> None:
+async def race(*calls: Any, lost: Any = assert_stale) -> None:
     """Make *calls* at once: one must win, and the others be stale."""
     responses: list[httpx.Response] = []
 
@@ -339,10 +367,10 @@ async def race(*calls: Any) -> None:
     winner, *losers = sorted(responses, key=lambda response: response.status_code)
     assert winner.is_success, winner.text
     for loser in losers:
-        assert_stale(loser)
+        lost(loser)
 
 
-async def race_to_commit(prefix: str, first: Any, second: Any) -> None:
+async def race_to_commit(prefix: str, first: Any, second: Any, lost: Any = assert_stale) -> None:
     """Race two calls so that both have passed their check before either commits."""
     commit, arrived, both = Collections.commit, [], trio.Event()
 
@@ -356,7 +384,7 @@ async def race_to_commit(prefix: str, first: Any, second: Any) -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Collections, "commit", commit_together)
-        await race(first, second)
+        await race(first, second, lost=lost)
     assert both.is_set()
 
 
@@ -415,8 +443,20 @@ async def test_one_of_two_changes_wins_whichever_nodes_they_enter(
     )
     await Walk(b, await etag(a, "/users/bob"))("user.edit", user="bob", role="operator")
 
+    grant = {"user": "ada", "project": "shop"}
+    await race_to_commit(
+        "/users/ada",
+        partial(send, a, "grant.set", NEW, **grant, role="viewer"),
+        partial(send, b, "grant.set", NEW, **grant, role="operator"),
+        assert_exists,
+    )
+    for at in (a, b):
+        assert_exists(await send(at, "vm.create", NEW, name="shop_web", disk_bytes=MIB))
+        assert_exists(await send(at, "vm.disk.add", NEW, **web, name="data", size_bytes=MIB))
+
     # As in b6d326f0, which looks an operation up by the name as it arrives.
     for module in (forwarded, relayed):
+        monkeypatch.setattr(module, "IF_NONE_MATCH", "unknown:")
         monkeypatch.setattr(module, "IF_MATCH", "")
     for name, path, fields in (
         ("vm.edit", "/vms/shop_web", web | {"cpus": 4}),
@@ -426,6 +466,7 @@ async def test_one_of_two_changes_wins_whichever_nodes_they_enter(
         assert "upgrade" in (await send(b, name, tag, **fields)).json()["remedy"]
         assert await etag(a, path) == tag
         await ok(b, name, **fields)
+    assert "upgrade" in (await send(b, "grant.set", NEW, **grant, role="viewer")).json()["remedy"]
 
 
 async def a_running_vm_keeps_its_tag(change: Walk, node: Node) -> None:
@@ -484,14 +525,17 @@ async def test_a_schedule_needs_the_current_tag(
 ) -> None:
     isolate_restic(tmp_path, monkeypatch)
     admin, location = admin_of(node), str(quick_repository(tmp_path / "vault"))
-    await ok(admin, "backup.target.add", name="vault", location=location, password=VAULT_PASSWORD)
+    await create_once(
+        admin, "backup.target.add", name="vault", location=location, password=VAULT_PASSWORD
+    )
     await add_project("shop", node)
     member = Visitor(node, await token(node, "shop"))
     not_soon = time.strftime("%H:%M", time.localtime(time.time() + 12 * 3600))
     fields = {"name": "shop_nightly", "target": "vault", "at": not_soon, "all": True}
     for at in (admin, member):
         assert_stale(await send(at, "backup.schedule.set", "*", **fields))
-    tag = (await ok(member, "backup.schedule.set", **fields)).headers["etag"]
+    tag = (await create_once(member, "backup.schedule.set", **fields)).headers["etag"]
+    assert_exists(await send(admin, "backup.schedule.set", NEW, **fields))
     change = Walk(member, tag)
     await change("backup.schedule.set", **fields, keep_last=2)
     change.at = admin  # Theirs takes the place of the members'.
@@ -505,6 +549,8 @@ async def test_a_schedule_needs_the_current_tag(
     )
     change.tag = (await ok(admin, "backup.schedule.set", "*", **fields)).headers["etag"]
     await change("backup.schedule.delete", schedule="shop_nightly")
+    create = partial(send, admin, "backup.schedule.set", NEW, **fields)
+    await race_to_commit("/backup-schedules/", create, create, assert_exists)
     change.assert_covers("backup schedule")
 
 
@@ -514,7 +560,7 @@ async def test_a_protection_needs_the_current_tag(tmp_path: Path) -> None:
         a, b = (admin_of(Node(node.real)) for node in nodes)
         named = {"site": "dr", "protection": "gold"}
         assert_stale(await send(a, "site.protect", "*", **named, tags=["gold"]))
-        created = await ok(a, "site.protect", **named, tags=["gold"])
+        created = await create_once(a, "site.protect", **named, tags=["gold"])
         change = Walk(b, created.headers["etag"], **named)
         await change("site.protect", every_seconds=600)
         await race_to_commit(

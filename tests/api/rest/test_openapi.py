@@ -135,11 +135,11 @@ def test_keys_and_etags_are_declared_where_they_work(document: dict[str, Any]) -
     def declared(name: str) -> set[str]:
         call = calls_by_name(document)[name]
         sent = {one for answer in call["responses"].values() for one in answer.get("headers", ())}
-        taken = headers_of(call) & {"Idempotency-Key", "If-Match"}
+        taken = headers_of(call) & {"Idempotency-Key", "If-Match", "If-None-Match"}
         return taken | sent | call["responses"].keys() & {"412"}
 
     keys, conditions = {"Idempotency-Key", "Idempotent-Replayed"}, {"If-Match", "412"}
-    assert declared("vm.create") == keys
+    assert declared("vm.create") == keys | {"If-None-Match", "412"}
     assert declared("vm.delete") == keys | conditions
     assert declared("vm.edit") == keys | conditions | {"ETag"}
     assert declared("vm.read") == conditions | {"ETag"}

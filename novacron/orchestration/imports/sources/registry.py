@@ -90,6 +90,7 @@ class SourceRegistry:
         name = request.name.lower()
 
         def check_free(old: Source | None) -> None:
+            conditions.check_absent("source", exists=old is not None)
             if old is not None:
                 raise VmConflictError(
                     f"cannot add source {name}",

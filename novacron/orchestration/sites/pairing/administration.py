@@ -295,6 +295,7 @@ def revoked(old: Pairing, now: float) -> Pairing:
 
 def _check_replaceable(old: Pairing | None, request: NewSite, wire_id: str) -> None:
     """Allow a new token for a site that never joined, and the repetition of a join."""
+    conditions.check_absent("site", exists=old is not None)
     if old is None or request.again or not old.paired_at:
         return
     if old.state == "invited" or (old.state == "paired" and old.wire_id == wire_id):

@@ -25,6 +25,7 @@ from novacron.orchestration.frame.peers import Peers
 from novacron.orchestration.frame.setting_trials import SettingTrials, Trial, TrySetting
 from novacron.orchestration.storage.ceph.requests import AddPool, RemovePool
 from novacron.orchestration.storage.pools import PoolService
+from novacron.tasks import conditions
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.storage.rbd.saved_pools import SavedRbdPools, initialize_pool
 from novacron.vm.storage.rbd.settings import CephSettings, parse_settings
@@ -114,6 +115,7 @@ class CephPools:
         )
         collections = await self._cluster.start()
         known = await collections.read_all(CEPH_POOLS)
+        conditions.check_absent("pool", exists=name in known and bool(known[name].settings))
         if self._saved.is_directory_pool(name) or (
             name not in known and name in self._pools_of_peers()
         ):
@@ -132,6 +134,7 @@ class CephPools:
         new = await self._record(name, settings)
 
         def replace(old: CephPool | None) -> CephPool:
+            conditions.check_absent("pool", exists=bool(old and old.settings))
             if old and old.settings and old.settings.id != settings.id:
                 raise VmConflictError(
                     what, why="another Ceph pool has that name", remedy="choose another name"

@@ -27,6 +27,7 @@ from novacron.orchestration.storage.lvm.sightings import LIMIT_SECONDS, Survey
 from novacron.orchestration.storage.shared_pools import SHARED_POOLS
 from novacron.orchestration.storage.wiring import StorageServices
 from novacron.pacing.timeouts import hang_timeout
+from novacron.tasks.conditions import check_absent
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.storage.lvm.group import OWNER_LABEL
 from novacron.vm.storage.lvm.saved_pools import (
@@ -166,6 +167,7 @@ class Additions:
         name, records = request.name, self._cluster.view(LVM_POOLS)
         shared = {key: one.settings.uuid for key, one in records.items() if one.settings}
         own = {key: one.uuid for key, one in self._saved.settings.items()}
+        check_absent("pool", exists=name in shared or name in own)
         for other, its_uuid in (*shared.items(), *own.items()):
             if other != name and its_uuid == uuid:
                 why = f"{request.device} is already the pool {other}"
