@@ -1,3 +1,4 @@
+---
 namespace: novacron
 name: cluster
 version: 0.2.0
@@ -7,4 +8,4 @@ description: Declare the VMs of a NovaCron cluster, list them as an inventory, a
 license: [Apache-2.0]
 tags: [cloud, infrastructure, virtualization]
 dependencies: {}
-build_ignore: ["*.tar.gz"]
+build_ignore: ["*.tar.gz", .ansible-lint]

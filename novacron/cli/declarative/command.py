@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import argparse
 import sys
+import time
 from collections.abc import Sequence
+from copy import deepcopy
 
 from novacron.cli.cluster_wide import warn
 from novacron.cli.declarative.addresses import Addresses
@@ -19,6 +21,7 @@ from novacron.cli.declarative.projects import plan_projects
 from novacron.cli.declarative.protections import plan_protections
 from novacron.cli.declarative.pruning import Pruning
 from novacron.cli.declarative.renamed_vms import check_former_names
+from novacron.cli.declarative.rivals import PAUSE_SECONDS, Rivals
 from novacron.cli.declarative.rollout import Rollout
 from novacron.cli.declarative.schedules import plan_schedules
 from novacron.cli.declarative.site import Site, read_site
@@ -38,13 +41,7 @@ from novacron.vm.errors import VmConflictError
 
 
 def apply_file(args: argparse.Namespace) -> int:
-    def say(text: str) -> None:
-        if text:
-            print_note(args, text)
-            sys.stdout.flush()
-
-    site = read_site(args.file)
-    site.prunes = args.prune
+    site = read_site(args.file, prunes=args.prune)
     if site.prunes and not site.mark:
         raise ArgumentError(
             f"cannot prune with {site.name}",
@@ -52,47 +49,85 @@ def apply_file(args: argparse.Namespace) -> int:
             remedy="add a line like `name: shop`; only what the file creates from then on can be pruned",
         )
     with TaskRunner(args) as runner:
-        cluster = Cluster(runner)
-        # A project's lists may name what it does not see yet.
-        cluster.enter(choose_project(args, site, cluster), reads_all=bool(site.projects))
-        plan, nodes, quota = _plan(site, cluster, args.recreate or ())
-        changes = [*plan.changes]
-        for change in changes:
-            say(change.as_text())
-        say("\n".join(f"unknown: {cell(text)}" for text in nodes.unknown))
-        shown = [cell(effect["text"]) for one in changes for effect in one.losses]
-        shown += map(cell, nodes.unknown)
-        if not is_silent(args):
-            losses_of(args).note_shown(shown)
-        due = [one for one in changes if one.action != "none"]
-        _check_role(site, cluster, due)
-        nodes.raise_over_quota()
-        if any(one.kind == "VM" for one in nodes.unchecked.values()):
-            quota.check()
-        if not (args.dry_run or args.yes):
-            _confirm(args, site, cluster.project, due)
-        rollout = Rollout(site, cluster)
-        try:
-            for change in () if args.dry_run else rollout.run(plan):
-                change.done = True
-                change.notes += (remarks := [*dict.fromkeys(change.remarks)])
-                say(cell("; ".join([f"{change.action}d {change.title}", *remarks])))
-        except (NovaCronError, KeyboardInterrupt):
-            runner.progress.close()
-            title = (rollout.current or due[0]).title
-            warn(
-                f"novacron: stopped at {title}; earlier changes stay, and applying the file again continues"
-            )
-            raise
-        finally:
-            items = [one.as_json() for one in changes]
-            print_result(args, {"changed": bool(due), "items": items}, ())
+        rivals = Rivals()
+        selected = runner.client.project
+        # Planning changes the entries, and the client's project.
+        while (changes := _attempt(args, deepcopy(site), runner, rivals)) is None:
+            runner.client.project = selected
+            time.sleep(PAUSE_SECONDS)
+    due = [one for one in changes if one.action != "none"]
     _raise_refusals(site.name, changes)
     if not due:
-        say("nothing to change")
+        _say(args, "nothing to change")
     elif args.dry_run:
-        say(f"dry run: {len(due)} of {len(changes)} would change")
+        _say(args, f"dry run: {len(due)} of {len(changes)} would change")
     return 0
+
+
+def _say(args: argparse.Namespace, text: str) -> None:
+    if text:
+        print_note(args, text)
+        sys.stdout.flush()
+
+
+def _attempt(
+    args: argparse.Namespace, site: Site, runner: TaskRunner, rivals: Rivals
+) -> list[Change] | None:
+    """Plan and apply *site*. Return None if another run got ahead, which outdates the plan."""
+    rollout, changes = None, []
+    try:
+        cluster, plan = _agreed_plan(args, site, runner)
+        rollout, changes = Rollout(site, cluster), [*plan.changes]
+        for change in () if args.dry_run else rollout.run(plan):
+            change.done = True
+            change.notes += (remarks := [*dict.fromkeys(change.remarks)])
+            _say(args, cell("; ".join([f"{change.action}d {change.title}", *remarks])))
+    except (NovaCronError, KeyboardInterrupt) as error:
+        failed = rollout.current if rollout else None
+        if rivals.may_explain(error, failed):
+            if failed:
+                _say(args, f"{failed.title} was changed meanwhile; planning again")
+                rivals.keep(changes)
+            return None
+        # Without a new plan, nothing says that an earlier change is complete.
+        if due := [one for one in changes or rivals.made if one.action != "none"]:
+            runner.progress.close()
+            warn(
+                f"novacron: stopped at {(failed or due[0]).title}; earlier changes stay, and applying the file again continues"
+            )
+            _print_changes(args, rivals.with_earlier(changes) if changes else due)
+        raise
+    _print_changes(args, changes := rivals.with_earlier(changes))
+    return changes
+
+
+def _print_changes(args: argparse.Namespace, changes: Sequence[Change]) -> None:
+    is_due = any(one.action != "none" for one in changes)
+    print_result(args, {"changed": is_due, "items": [one.as_json() for one in changes]}, ())
+
+
+def _agreed_plan(args: argparse.Namespace, site: Site, runner: TaskRunner) -> tuple[Cluster, Plan]:
+    """Plan, show the changes, and have the deletions confirmed."""
+    cluster = Cluster(runner)
+    # A project's lists may name what it does not see yet.
+    cluster.enter(choose_project(args, site, cluster), reads_all=bool(site.projects))
+    plan, nodes, quota = _plan(site, cluster, args.recreate or ())
+    changes = [*plan.changes]
+    for change in changes:
+        _say(args, change.as_text())
+    _say(args, "\n".join(f"unknown: {cell(text)}" for text in nodes.unknown))
+    shown = [cell(effect["text"]) for one in changes for effect in one.losses]
+    shown += map(cell, nodes.unknown)
+    if not is_silent(args):
+        losses_of(args).note_shown(shown)
+    due = [one for one in changes if one.action != "none"]
+    _check_role(site, cluster, due)
+    nodes.raise_over_quota()
+    if any(one.kind == "VM" for one in nodes.unchecked.values()):
+        quota.check()
+    if not (args.dry_run or args.yes):
+        _confirm(args, site, cluster.project, due)
+    return cluster, plan
 
 
 def _plan(

@@ -107,9 +107,10 @@ class Site:
             )
 
 
-def read_site(file: str) -> Site:
+def read_site(file: str, *, prunes: bool = False) -> Site:
     """Read *file*, or standard input for ``-``. Raises ArgumentError with all that is invalid."""
     site, path = Site("stdin" if file == "-" else file), Path(file).expanduser()
+    site.prunes = prunes
     data = sys.stdin.buffer.read(MAX_FILE_BYTES + 1) if file == "-" else read_file(path, "the file")
     if len(data) > MAX_FILE_BYTES:
         raise ArgumentError(f"standard input exceeds {MAX_FILE_BYTES // MIB} MiB")
@@ -214,10 +215,18 @@ class _Reader:
             entry.lines[field] = member.line
             if key in nested:
                 entry[field] = member
+                if self._site.prunes and key != "firewall" and member.value == "":
+                    self._report_null(key, member, "[]" if key == "nics" else "{}")
             elif self._has_valid_items(table[field], member):
                 with self._site.checking(member.line, f"{key}: "):
-                    entry[field] = table[field].read(to_python(member))
+                    entry[field] = table[field].read(given := to_python(member))
+                    if entry[field] in ([], {}) and _is_null(given):
+                        self._report_null(key, member, str(entry[field]))
         return entry
+
+    def _report_null(self, key: str, node: Node, empty: str) -> None:
+        """A template's variable without a value must not remove what the key lists."""
+        self._site.report(node.line, f"{key}: the value is missing; for none, write {empty}")
 
     def _has_valid_items(self, key: Key, node: Node) -> bool:
         """Check each item of a list alone, for its own line number."""
@@ -273,6 +282,11 @@ class _Reader:
 
     def _path(self, text: str) -> str:
         return str(self._directory / os.path.expanduser(text))
+
+
+def _is_null(given: Any) -> bool:
+    """The parser reads null as empty text."""
+    return bool(given and all(map(_is_null, given))) if isinstance(given, list) else given == ""
 
 
 def _items(node: Node | None) -> list[Node]:

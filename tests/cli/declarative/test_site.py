@@ -60,6 +60,34 @@ backup_schedules:
     assert site.schedules["late"] == {"at": "23:30", "days": ["sat", "sun"]}
 
 
+@pytest.mark.parametrize(
+    ("text", "empty", "only_if_pruning"),
+    [
+        ("vms: %s", "{}", True),
+        ("networks: %s", "{}", True),
+        ("vms: {db: {disks: %s}}", "{}", True),
+        ("vms: {db: {nics: %s}}", "[]", True),
+        ("vms: {db: {tags: %s}}", "[]", False),
+        ("vms: {db: {publish: %s}}", "[]", False),
+        ("vms: {db: {firewall: {rules: %s}}}", "[]", False),
+        ("projects: {shop: {pools: %s}}", "[]", False),
+        ("protections: {gold: {map_pool: %s}}", "{}", False),
+    ],
+)
+def test_null_is_not_an_empty_list(tmp_path, text, empty, only_if_pruning):
+    def read(value, *, prunes):
+        (tmp_path / "site.yaml").write_text(text % value)
+        read_site(str(tmp_path / "site.yaml"), prunes=prunes)
+
+    read(empty, prunes=True)
+    for null in ("null", '""'):
+        with pytest.raises(ArgumentError, match="the value is missing") as refused:
+            read(null, prunes=only_if_pruning)
+        assert refused.value.why.endswith(f"write {empty}")
+        if only_if_pruning:
+            read(null, prunes=False)
+
+
 def test_every_problem_is_reported_with_its_line(read):
     text = """\
 vms:

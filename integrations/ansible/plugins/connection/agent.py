@@ -2,15 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
-import shlex
-import subprocess
-
-from ansible.errors import AnsibleConnectionFailure, AnsibleError, AnsibleFileNotFound
-from ansible.plugins.connection import ConnectionBase
-
-from ..module_utils.command_line import CLUSTER_OPTIONS, MissingCommandError, command_line
-
 DOCUMENTATION = r"""
 name: agent
 short_description: Run tasks in a NovaCron VM through its guest agent
@@ -60,6 +51,15 @@ options:
     default: novacron
     vars: [{name: ansible_novacron_executable}]
 """
+
+import itertools
+import shlex
+import subprocess
+
+from ansible.errors import AnsibleConnectionFailure, AnsibleError, AnsibleFileNotFound
+from ansible.plugins.connection import ConnectionBase
+
+from ..module_utils.command_line import CLUSTER_OPTIONS, MissingCommandError, command_line
 
 PIECE_BYTES = 512 * 1024
 """In base64, it fits a request of the API's default size."""

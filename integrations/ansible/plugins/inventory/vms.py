@@ -2,27 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import os
-import subprocess
-from typing import Any
-
-from ansible.errors import AnsibleParserError
-from ansible.plugins.inventory import BaseInventoryPlugin, Constructable
-
-from ..module_utils.command_line import CLUSTER_OPTIONS, MissingCommandError, command_line
-
-try:
-    from ansible.template import trust_as_template  # noqa: F401
-except ImportError:
-    from ansible.utils.unsafe_proxy import wrap_var as as_text
-else:
-
-    def as_text(value: Any) -> Any:
-        """From ansible-core 2.19 on, only text that is marked as trusted is a template."""
-        return value
-
-
 DOCUMENTATION = r"""
 name: vms
 short_description: The VMs of a NovaCron cluster
@@ -70,6 +49,26 @@ groups:
 compose:
   memory_mib: novacron_memory_bytes // 1048576
 """
+
+import json
+import os
+import subprocess
+from typing import Any
+
+from ansible.errors import AnsibleParserError
+from ansible.plugins.inventory import BaseInventoryPlugin, Constructable
+
+from ..module_utils.command_line import CLUSTER_OPTIONS, MissingCommandError, command_line
+
+try:
+    from ansible.template import trust_as_template  # noqa: F401
+except ImportError:
+    from ansible.utils.unsafe_proxy import wrap_var as as_text
+else:
+
+    def as_text(value: Any) -> Any:
+        """From ansible-core 2.19 on, only text that is marked as trusted is a template."""
+        return value
 
 
 class InventoryModule(BaseInventoryPlugin, Constructable):

@@ -3,17 +3,6 @@
 
 from __future__ import annotations
 
-import json
-import os
-import re
-import tempfile
-from typing import Any
-
-from ansible.module_utils.basic import AnsibleModule
-
-from ..module_utils.command_line import MissingCommandError, command_line
-from ..module_utils.definition import Definition
-
 DOCUMENTATION = r"""
 module: apply
 short_description: Make a NovaCron cluster match a definition
@@ -142,6 +131,17 @@ changes:
     - {kind: VM, name: db, action: update, differences: ["memory: 2G -> 3G"], refused: [],
        notes: ["from the next restart: memory"], begun: true, done: true}
 """
+
+import json
+import os
+import re
+import tempfile
+from typing import Any
+
+from ansible.module_utils.basic import AnsibleModule
+
+from ..module_utils.command_line import MissingCommandError, command_line
+from ..module_utils.definition import Definition
 
 ARGUMENTS = {
     "definition": {"type": "raw", "no_log": True},
