@@ -12,7 +12,7 @@ import pytest
 
 from novacron.vm.backups.index import Index
 from tests.ceph import Ceph, ceph_cluster
-from tests.host import builds, guests, manual
+from tests.host import builds, guests, manual, opentofu
 from tests.host.guests import boot_id, in_guest
 from tests.host.hosts import Host, Site, wait_for
 from tests.host.proxy import put_behind_nginx
@@ -549,3 +549,13 @@ def test_removal_deletes_no_disk(host: Host, db: str) -> None:
     host.install()
     guests.wait_for_agent(host, db)
     assert in_guest(host, db, "head -n1 /dev/vda") == "kept"
+
+
+def test_the_guide_to_opentofu_needs_no_go(host: Host) -> None:
+    opentofu.prepare(host)
+    assert not host.succeeds("command -v go")
+    opentofu.follow(host, "Install it without the package", "The lock file", "Connect to a cluster")
+    assert host.run("sudo dpkg --verify novacron-opentofu") == ""
+    assert host.state("web") is None
+    assert not host.json("network list")["networks"]
+    assert "debian" not in [image["name"] for image in host.json("image list")["images"]]

@@ -69,8 +69,7 @@ def client(site: Site) -> Namespace:
 
 @pytest.fixture(scope="module")
 def token(hosts: list[Host]) -> str:
-    create = manual.command_in("opentofu.md", "novacron token create")
-    hosts[0].run(f"{create} --output tofu.token")
+    hosts[0].run(manual.command_in("opentofu.md", "novacron token create tofu --cluster"))
     return (hosts[0].home / "tofu.token").read_text().strip()
 
 

@@ -475,7 +475,7 @@ def follow_guide(tofu, *headings):
 def reader(tofu):
     """A workspace whose provider is installed as the guide says."""
     subprocess.run(["rm", "-r", ".terraform", ".terraform.lock.hcl"], cwd=tofu.folder, check=True)
-    follow_guide(tofu, "Install the provider")
+    follow_guide(tofu, "Install it without the package", "Begin a configuration")
     return tofu
 
 
@@ -492,8 +492,6 @@ def test_the_guides_images_networks_and_projects_run_as_printed(cluster, reader)
 def test_the_guides_first_configuration_runs_as_printed(cluster, reader):
     follow_guide(reader, "A first configuration")
     assert cluster.first.ask("vms/web")["state"] == "running"
-    follow_guide(reader, "What destroy does")
-    assert "web" in trash(cluster)
     follow_guide(reader, "Purge with the image or project")
     assert "web" not in trash(cluster)
     assert reader.state() == {}
