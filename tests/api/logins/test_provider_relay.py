@@ -27,6 +27,6 @@ async def test_a_voter_edits_and_tests_unless_its_release_lacks_the_operation(pa
         assert (await ada.ok("POST /provider/test/finish", **proof))["person"]["user"] == "u1"
     assert (await ada.ok("GET /login"))["provider"] == "ID"
 
-    caller = SimpleNamespace(credential=ada.token, source=HOME, if_match=())
+    caller = SimpleNamespace(credential=ada.token, source=HOME, if_match=(), if_none_match=False)
     with pytest.raises(LoginUnavailableError, match="earlier release"):
         await services_of(pair.b).relay.call("of.a.later.release", Nothing(), caller, first=False)
