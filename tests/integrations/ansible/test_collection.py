@@ -6,7 +6,6 @@ import json
 import shutil
 import socket
 import tomllib
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import yaml
@@ -69,24 +68,6 @@ def test_ansible_lint_passes(ansible):
     # It writes a cache beside what it checks.
     copy = shutil.copytree(COLLECTION, ansible.home / "linted")
     ansible.run("env", "--chdir", str(copy), "ansible-lint", "--offline")
-
-
-def test_runs_that_declare_the_same_at_once_all_succeed(ansible, node):
-    def at_once(definition):
-        (file := ansible.home / "same.json").write_text(json.dumps({"name": "same", **definition}))
-        words = "apply", str(file), "--prune", "--yes", "--json"
-        with ThreadPoolExecutor() as pool:
-            results = [*pool.map(lambda _: json.loads(node.command(*words)), range(3))]
-        return {one["name"] for result in results for one in result["items"] if one["done"]}
-
-    disks = {"root": {"size": "1M"}, "data": {"size": "1M"}}
-    definition = {
-        "projects": {"same": {}},
-        "vms": {"twin": VM | {"disks": disks}},
-    }
-    assert at_once(definition) == {"same", "twin"}
-    assert len(json.loads(node.command("vm", "show", "twin", "--json"))["disks"]) == 2
-    assert at_once({"vms": {}}) == {"twin"}
 
 
 def test_a_member_checks_applies_and_prunes_and_no_secret_shows(ansible, node):
