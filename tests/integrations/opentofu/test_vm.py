@@ -27,6 +27,7 @@ SETTINGS = {"vm.memory_overcommit": "10"}
 GUIDE = Path(__file__).resolve().parents[3] / "docs/guide/opentofu-vms.md"
 IMPATIENT = {"state": "running", "shutdown_timeout": "1s", "force_stop": True}
 """For a VM without an OS, which never shuts down."""
+UUID = "11111111-2222-4333-8444-555555555555"
 ROUNDS = 40 if sampling.EVERY else 4
 
 
@@ -87,6 +88,11 @@ def test_the_examples_of_the_guide_run_as_printed(cluster, tofu):
     assert cluster.first.ask("vms/db/firewall")["inbound"] == "deny"
     for name in "web", "db":
         cluster.first.run("vm", "stop", name, "--force")
+    assert 'discard_disks = ["data"], and apply that' in tofu.fails(command="destroy")
+    consenting = 'discard_disks = ["data"]\nstate = "stopped"\nrebuild '
+    stopped = "".join(examples).replace("cpus ", 'state = "stopped"\ncpus ')
+    tofu.write(stopped.replace("rebuild ", consenting))
+    tofu.run("apply", "-auto-approve")
     tofu.destroy()
     assert listed(cluster, "web,db") == []
     assert trash(cluster, web["id"])
@@ -128,7 +134,7 @@ def test_a_device_leaves_the_middle_of_its_list_alone_and_drift_is_corrected(clu
     assert after["disks"] == [one for one in before["disks"] if one["name"] != "b"]
     tofu.assert_empty_plan(vm("parts", *rest, name="Parts", memory="4096M", cpus=1, image="BASE"))
     shrunk = vm("parts", disks[0], disk("c", "2M"), *nics[::2])
-    assert "The disk c cannot shrink from 3M to 2M" in tofu.fails(shrunk, "plan")
+    assert "cannot shrink a disk: the disk has 3 MiB" in tofu.fails(shrunk, "plan")
 
     run = cluster.first.run
     run("vm", "disk", "add", "parts", "extra", "1M")
@@ -156,7 +162,7 @@ def test_a_device_leaves_the_middle_of_its_list_alone_and_drift_is_corrected(clu
 def test_a_disk_that_was_grown_by_hand_stops_the_apply_but_not_the_destroy(cluster, tofu):
     tofu.apply(vm("grown", disk("data", "1M")))
     cluster.first.run("vm", "disk", "resize", "grown", "data", "2M")
-    assert "cannot shrink from 2M to 1M" in tofu.fails()
+    assert "cannot shrink a disk" in tofu.fails()
     tofu.destroy()
     assert listed(cluster, "grown") == []
 
@@ -167,10 +173,11 @@ def test_a_running_vm_is_stopped_for_its_first_nic_with_a_firewall(cluster, tofu
 
     tofu.apply(vm("exposed", **IMPATIENT))
     assert "stopped for: new firewall rules" in tofu.fails(exposed("allow tcp:22"), "plan")
-    said = tofu.fails(exposed("allow tcp:22 from nobody", allow_restart=True))
-    assert "was powered off" in said
-    assert "stays stopped" in said
-    assert show(cluster, "exposed")["state"] == "stopped"
+    assert "nobody" in tofu.fails(exposed("allow tcp:22 from nobody", allow_restart=True), "plan")
+    said = tofu.apply(exposed("allow tcp:22", allow_restart=True))
+    assert "exposed stops" in said
+    assert "was powered off" in " ".join(said.split())
+    assert show(cluster, "exposed")["state"] == "running"
     tofu.destroy()
 
 
@@ -212,6 +219,7 @@ def test_an_import_by_name_or_id_leaves_an_empty_plan(cluster, tofu, tmp_path):
     run("image", "import", str(tmp_path / "tools.iso"))
     small = "--image", "base", "--memory", "64M", "--no-start"
     run("vm", "create", "plain", *small)
+    run("vm", "edit", "plain", "--uuid", UUID, "--clock", "local", "--protect")
     seed = "--user-data", str(tmp_path / "data"), "--ssh-key", KEY
     run("vm", "create", "rich", *small, *seed, "--network", "back", "--disk", "2M")
     run("vm", "disk", "add", "rich", "data", "1M")
@@ -233,6 +241,7 @@ def test_an_import_by_name_or_id_leaves_an_empty_plan(cluster, tofu, tmp_path):
     tofu.apply()
     plain = show(cluster, "plain")
     assert (plain["firmware"], plain["chipset"], plain["secure_boot"]) == ("uefi", "q35", True)
+    assert (plain["uuid"], plain["clock"], plain["protect"]) == (UUID, "local", True)
     assert [one["name"] for one in plain["disks"] if one["kind"] == "cdrom"] == ["cdrom2"]
 
 
@@ -244,14 +253,78 @@ def test_a_member_has_its_own_vms_and_a_protected_one_stays(cluster, member_tofu
     found = member_tofu.state()["data.novacron_vms.all"]["vms"]
     assert [one["full_name"] for one in found] == ["shop_cart"]
     assert "The VM is protected" in member_tofu.fails(command="destroy")
-    assert "the VM is protected" in member_tofu.fails(vm("cart", protect=True), "plan")
-    member_tofu.apply(vm("cart", name="till", project="Shop"))
+    assert "cannot both end that and take a disk" in member_tofu.fails(vm("cart"), "plan")
+    member_tofu.apply(vm("cart", disk("data", "1M"), name="till", project="Shop"))
+    member_tofu.apply(vm("cart", name="till"))
     member_tofu.run("state rm", "novacron_vm.cart")
     member_tofu.import_("novacron_vm.cart", "till")
     assert "Cannot change VM till" in member_tofu.fails(vm("cart", project="default"))
     member_tofu.write(vm("cart", name="till"))
     member_tofu.destroy()
     assert listed(cluster, "shop_*") == []
+
+
+def test_the_plan_refuses_a_replacement_that_would_leave_no_vm(cluster, tofu):
+    run = cluster.first.run
+    run("project", "create", "tight", "--disk", "100M", "--images", "base,other")
+    run("project", "edit", "tight", "--allow", "user-network")
+
+    def tight(size="40M", **others):
+        return vm("tight", disk("root", size), project="tight", **others)
+
+    tofu.apply(tight())
+    before = show(cluster, "tight_tight")["id"]
+    assert "YAML" in tofu.fails(tight(user_data="#cloud-config\npackages: [vim\n"), "plan")
+    # The old disk counts while it is in the trash.
+    assert "exceed its quota" in tofu.fails(tight("61M", image="other"), "plan")
+    tofu.write(tight("61M"))
+    assert "Cannot replace VM tight" in tofu.run("plan", "-replace=novacron_vm.tight", status=1)
+    assert tofu.plan(tight(image="other")) == {"novacron_vm.tight": "replace"}
+    run("project", "edit", "tight", "--disk", "50M")
+    assert "Cannot replace VM tight" in tofu.run("apply", "plan", status=1)
+    assert show(cluster, "tight_tight")["id"] == before
+
+
+def test_a_data_disk_goes_only_by_consent_and_a_rebuild_keeps_it(cluster, new_workspace):
+    tofu = new_workspace(NOVACRON_KEEP_DATA_DISKS="true")
+
+    def store(name="data", **others):
+        address = "#cloud-config\nbootcmd: [echo ${novacron_vm.store.addresses[0]}]\n"
+        blocks = disk(name, "1M"), nic("back")
+        return vm("store", *blocks, **IMPATIENT, **others) + vm("client", user_data=address)
+
+    tofu.apply(store())
+    before, client = show(cluster, "store"), show(cluster, "client")["id"]
+    refusal = "It would lose disk data, and the provider has keep_data_disks"
+    assert refusal in tofu.fails(store("pgdata"), "plan")
+    assert refusal in tofu.fails(store(ssh_keys=[KEY]), "plan")
+    rebuilt = {"ssh_keys": [KEY], "image": "other", "rebuild": True}
+    assert "store loses disk root" in tofu.apply(store(**rebuilt))
+    now = show(cluster, "store")
+    assert (now["id"], now["addresses"]) == (before["id"], before["addresses"])
+    assert (now["image"], now["state"]) == ("other", "running")
+    assert [one for one in now["disks"] if one["name"] == "data"] == [
+        one for one in before["disks"] if one["name"] == "data"
+    ]
+    assert show(cluster, "client")["id"] == client
+    said = tofu.run("plan", "-replace=novacron_vm.store", status=1)
+    assert refusal in " ".join(said.split())
+    tofu.run("taint", "novacron_vm.store")
+    assert "tofu untaint" in tofu.fails(command="plan")
+    assert "store loses disk data" in tofu.apply(store(**rebuilt, discard_disks=["data"]))
+    assert show(cluster, "store")["id"] != before["id"]
+    tofu.destroy()
+
+
+def test_a_vm_of_another_project_is_not_taken_for_deleted(cluster, tofu):
+    tofu.apply(vm("foreign"))
+    own, tofu.variables["NOVACRON_TOKEN"] = tofu.variables["NOVACRON_TOKEN"], cluster.member_token
+    said = tofu.run("plan")
+    assert "No changes." in said
+    assert "VM foreign is elsewhere" in said
+    assert "use a token of that project" in tofu.fails(command="destroy")
+    tofu.variables["NOVACRON_TOKEN"] = own
+    tofu.destroy()
 
 
 def test_values_may_be_unknown_until_the_apply(cluster, tofu):

@@ -31,7 +31,7 @@ SETTINGS: dict[str, tuple[str, list[tuple[list[Any], Any]]]] = {
     "uuid": (
         "uuid",
         [
-            ([None], ""),
+            ([""], ""),
             (["0A0B0C0D-0000-4000-8000-000000000001"], "0a0b0c0d-0000-4000-8000-000000000001"),
         ],
     ),

@@ -178,7 +178,7 @@ func (c *change) queueAll(rebuild object) {
 	if !rulesFirst {
 		c.changeFirewall()
 	}
-	c.changeDisks(rebuild)
+	c.changeDisks(rebuild != nil)
 	c.changeISOs()
 	c.removeNICs(unlisted)
 	removed, protects := removedDisks(c.plan, c.actual), false
@@ -316,7 +316,7 @@ func (c *change) changeFirewall() {
 	}
 }
 
-func (c *change) changeDisks(rebuild object) {
+func (c *change) changeDisks(isRebuilt bool) {
 	disks, buses := objects(c.plan["disk"]), object{}
 	if findDisk(c.plan["disk"], rootDisk) == nil && findDisk(c.actual["disk"], rootDisk) != nil {
 		disks = slices.Concat([]object{{"name": rootDisk, "pool": c.plan["pool"]}}, disks)
@@ -337,9 +337,7 @@ func (c *change) changeDisks(rebuild object) {
 			if members := changed("pool"); len(members) > 0 {
 				queueTask(c, api.OpVmDiskMove, withMembers(api.VmDiskMoveParams{VM: c.id, Disk: name}, members))
 			}
-			if size := valueOf(diskFields, disk, "size"); rebuild != nil && isRoot(disk) && len(changed("size")) > 0 {
-				rebuild["disk_bytes"] = size
-			} else if members := changed("size"); len(members) > 0 {
+			if members := changed("size"); len(members) > 0 && !(isRebuilt && isRoot(disk)) {
 				queueTask(c, api.OpVmDiskResize, withMembers(api.VmDiskResizeParams{VM: c.id, Disk: name}, members))
 			}
 			if bus := changed("bus")["bus"]; bus != nil {

@@ -110,7 +110,7 @@ func (j *judge) update(ctx context.Context, plan, state object, memo *memo) {
 	if j.isClaimed(state) {
 		return
 	}
-	rebuild := rebuildRequest(plan, changedOrigins(plan, state, memo))
+	rebuild := rebuildRequest(plan, j.config, changedOrigins(plan, state, memo))
 	t := takingSome(plan, state, rebuild != nil)
 	if !j.allows(t) {
 		return

@@ -36,7 +36,7 @@ func (v vmResource) ModifyPlan(ctx context.Context, req resource.ModifyPlanReque
 		}
 	case len(changed) > 0 && isUnknown(plan["rebuild"]):
 		invalid(&resp.Diagnostics, path.Root("rebuild"), "the plan must know whether to rebuild or to replace the VM; use a value that is known before the apply")
-	case len(changed) > 0 && rebuildRequest(plan, changed) == nil:
+	case len(changed) > 0 && !rebuilds(plan, changed):
 		for _, name := range changed {
 			resp.RequiresReplace.Append(path.Root(name))
 		}
@@ -60,16 +60,25 @@ func changedOrigins(plan, state object, memo *memo) (names []string) {
 	return names
 }
 
+// rebuilds says whether a rebuild gives the VM all that has changed of its origins.
+func rebuilds(plan object, changed []string) bool {
+	isChanged := func(f field) bool { return slices.Contains(changed, f.name) }
+	return plan["rebuild"] == true && len(changed) > 0 && !slices.ContainsFunc(settings, isChanged)
+}
+
 // rebuildRequest returns the members of the request that rebuilds the VM, or nil if none is made.
-func rebuildRequest(plan object, changed []string) object {
-	isSetting := func(f field) bool { return slices.Contains(changed, f.name) }
-	if plan["rebuild"] != true || len(changed) == 0 || slices.ContainsFunc(settings, isSetting) {
+func rebuildRequest(plan, config object, changed []string) object {
+	if !rebuilds(plan, changed) {
 		return nil
 	}
 	members := differing(origins, "", plan, nil, changed...)
 	// The node does not know the image of a restored VM.
 	if image := imageName.value(plan["image"]); as[string](image) != "" {
 		members["image"] = image
+	}
+	// Without it, the root disk keeps its size unless the image is larger.
+	if size := valueOf(diskFields, findDisk(config["disk"], rootDisk), "size"); size != nil {
+		members["disk_bytes"] = size
 	}
 	return members
 }
@@ -292,7 +301,7 @@ func planRuntime(plan, state object, memo *memo) {
 	isAwaited := plan["wait_for_address"] != false && len(as[[]any](state["addresses"])) == 0 && plan["state"] != stopped
 	// A rebuilt guest has the same MAC addresses, and so gets the same leases.
 	mayBoot := plan["state"] != state["state"] ||
-		(mayRestart && !isCalm && plan["state"] != stopped && rebuildRequest(plan, changedOrigins(plan, state, memo)) == nil)
+		(mayRestart && !isCalm && plan["state"] != stopped && !rebuilds(plan, changedOrigins(plan, state, memo)))
 	if isAwaited || !keepsAddresses(plan, state, nics) || (!isReserved && mayBoot) {
 		plan["addresses"] = unknown
 	}
@@ -351,7 +360,7 @@ func checkChange(found *diag.Diagnostics, plan, state object, memo *memo) {
 	if (len(objects(state["nic"])) > 0 || memo.ImpliedNetwork == userNetwork) && wouldBeUnfiltered(plan, actual) {
 		reasons = append(reasons, unfilteredReason)
 	}
-	isRebuilt := rebuildRequest(plan, changedOrigins(plan, state, memo)) != nil
+	isRebuilt := rebuilds(plan, changedOrigins(plan, state, memo))
 	if len(reasons) > 0 && !isRebuilt && valueOf(runtime, actual, "state") == running && valueOf(runtime, plan, "state") == running && plan["allow_restart"] == false {
 		refuse("allow_restart", "The VM is running, and must be stopped for: %s.\n\nWhat to do: set allow_restart = true, or state = \"stopped\".", strings.Join(reasons, ", "))
 	}

@@ -206,7 +206,8 @@ func (v vmResource) Update(ctx context.Context, req resource.UpdateRequest, resp
 	}
 	// Reading changes the memo.
 	changed := changedOrigins(plan, state, r.memo)
-	rebuild := rebuildRequest(plan, changed)
+	config := vmOf(req.Config.Raw)
+	rebuild := rebuildRequest(plan, config, changed)
 	actual, err := r.readUnchanged(ctx, plan, state)
 	var c *change
 	if err == nil {
@@ -215,7 +216,6 @@ func (v vmResource) Update(ctx context.Context, req resource.UpdateRequest, resp
 	if frame.Failed(&resp.Diagnostics, err, "Cannot change VM %s", state["name"]) {
 		return
 	}
-	config := vmOf(req.Config.Raw)
 	if !newJudge(v.session, &resp.Diagnostics, config).admitsChange(ctx, c, rebuild != nil) {
 		return
 	}
