@@ -173,6 +173,8 @@ func lasting(effects []api.PlanEffect) (kept []api.PlanEffect) {
 	return kept
 }
 
+func losesNIC(vm, name, mac string) string { return vm + " loses NIC " + name + " with the MAC " + mac }
+
 // unjudgedLosses returns what an update may take that the node could not be asked about.
 func unjudgedLosses(verdict plans.Verdict, plan, state object, memo *memo) (effects []api.PlanEffect) {
 	name := as[string](state["name"])
@@ -187,7 +189,7 @@ func unjudgedLosses(verdict plans.Verdict, plan, state object, memo *memo) (effe
 	}
 	_, unlisted := pairNICs(as[string](state["project"]), objects(plan["nic"]), memo.allNICs(state))
 	for _, nic := range unlisted {
-		text := name + " loses NIC " + as[string](nic["name"]) + " with the MAC " + as[string](nic["mac"])
+		text := losesNIC(name, as[string](nic["name"]), as[string](nic["mac"]))
 		if isOpen {
 			text += ", unless a value that only the apply knows lists it"
 		} else if len(objects(plan["nic"])) == 0 {

@@ -311,7 +311,7 @@ func (j *judge) aloneValid(ctx context.Context, steps []plans.Step) (described [
 	return described, verdict
 }
 
-// report also names the disks that the node has not, and refuses a name that another site's VM needs.
+// report also names the disks and NICs that the node has not, and refuses a name that another site's VM needs.
 func (j *judge) report(found *diag.Diagnostics, verdict plans.Verdict, t taking) {
 	if j.client != nil && j.run.IsSilent() {
 		return // The apply has begun, and its plan has said all.
@@ -329,6 +329,9 @@ func (j *judge) report(found *diag.Diagnostics, verdict plans.Verdict, t taking)
 		}) {
 			verdict.Effects = append(verdict.Effects, api.PlanEffect{Text: t.name + " loses disk " + name})
 		}
+	}
+	for _, nic := range t.nics {
+		verdict.Effects = append(verdict.Effects, api.PlanEffect{Text: losesNIC(t.name, valueOr(nic.Name, ""), nic.MAC)})
 	}
 	verdict.Report(found, t.action())
 }

@@ -154,7 +154,7 @@ func TestNothingGoesBeforeWhatReplacesIt(t *testing.T) {
 
 func TestAReplacementIsAskedWithWhatCompletesTheNewVM(t *testing.T) {
 	b := newBench(t)
-	expect(t, b.replace(t, object{"image": "other", "state": running}), "Warning: What it takes to replace VM db", "disk root", "disk data", "!Error")
+	expect(t, b.replace(t, object{"image": "other", "state": running}), "Warning: What it takes to replace VM db", "disk root", "disk data", "NIC net0", "!Error")
 	if steps := []string{"POST /vms/db/replacement", "POST /vms/db/disks", "POST /vms/db/start"}; !slices.Equal(b.steps[:3], steps) {
 		t.Error(b.steps)
 	}

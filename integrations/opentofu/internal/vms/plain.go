@@ -2,6 +2,7 @@
 //
 // A configuration, a plan and a state are all an object of plain values. Tables of fields say how
 // each value is spelt; plan.go makes a plan from them, observe.go a state, and change.go the calls.
+// judge.go sends the same calls as dry runs, and safeguards.go has the rules that no node knows.
 package vms
 
 import (

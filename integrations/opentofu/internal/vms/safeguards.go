@@ -47,6 +47,8 @@ type taking struct {
 	// disks go, and root may be among them.
 	disks     []string
 	discarded any
+	// nics go with the VM, for which a node does not list them.
+	nics []api.NicView
 	// mayBeTainted says that OpenTofu may have no other plan for the VM than to replace it.
 	mayBeTainted bool
 }
@@ -66,7 +68,7 @@ func diskNames(disks []object) (names []string) {
 func takingAll(verb string, state object, view api.Vm, discarded any) taking {
 	t := taking{verb: verb, name: as[string](state["name"]), isProtected: state["protect"] == true, disks: diskNames(objects(state["disk"])), discarded: discarded}
 	if view.ID != "" {
-		t.isProtected, t.disks = valueOr(view.Protect, false), nil
+		t.isProtected, t.disks, t.nics = valueOr(view.Protect, false), nil, view.Nics
 		for _, disk := range view.Disks {
 			if disk.Kind == "disk" {
 				t.disks = append(t.disks, disk.Name)
