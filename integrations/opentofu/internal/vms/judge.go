@@ -235,7 +235,7 @@ func (j *judge) creation(ctx context.Context, plan object, earlier succession) s
 				". If it is this resource's tainted VM, plan without -refresh=false"
 		}
 	}
-	j.report(j.found, verdict, taking{verb: "create", name: shortName(plan)})
+	j.report(j.found, verdict, taking{verb: "create", name: shortName(plan), project: as[string](plan["project"])})
 	return next
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"novacron.internal/provider/internal/api"
 	"novacron.internal/provider/internal/plans"
+	"novacron.internal/provider/internal/spelling"
 )
 
 const successionKey = "succession"
@@ -42,8 +43,8 @@ func (s succession) save(ctx context.Context, private privateState) diag.Diagnos
 // taking is what a change takes from a VM.
 type taking struct {
 	// verb is change, rebuild, replace or destroy.
-	verb, name  string
-	isProtected bool
+	verb, name, project string
+	isProtected         bool
 	// disks go, and root may be among them.
 	disks     []string
 	discarded any
@@ -53,7 +54,13 @@ type taking struct {
 	mayBeTainted bool
 }
 
-func (t taking) action() string { return t.verb + " VM " + t.name }
+// action tells namesakes apart, since OpenTofu shows only one of the warnings that have the same summary.
+func (t taking) action() string {
+	if t.project == "" || strings.EqualFold(t.project, spelling.DefaultProject) {
+		return t.verb + " VM " + t.name
+	}
+	return t.verb + " VM " + t.name + " of project " + t.project
+}
 
 func (t taking) takesVM() bool { return t.verb == "replace" || t.verb == "destroy" }
 
@@ -67,7 +74,8 @@ func diskNames(disks []object) (names []string) {
 // takingAll is for a VM that is destroyed or replaced.
 func takingAll(verb string, state object, view api.Vm, discarded any) taking {
 	t := taking{verb: verb, name: as[string](state["name"]), isProtected: state["protect"] == true, disks: diskNames(objects(state["disk"])), discarded: discarded}
-	if view.ID != "" {
+	if t.project = as[string](state["project"]); view.ID != "" {
+		t.project = spelling.ProjectOf(view.Name)
 		t.isProtected, t.disks, t.nics = valueOr(view.Protect, false), nil, view.Nics
 		for _, disk := range view.Disks {
 			if disk.Kind == "disk" {
@@ -81,7 +89,7 @@ func takingAll(verb string, state object, view api.Vm, discarded any) taking {
 // takingSome is for a VM that stays.
 func takingSome(plan, actual object, isRebuilt bool) taking {
 	t := taking{
-		verb: "change", name: as[string](actual["name"]), isProtected: actual["protect"] == true,
+		verb: "change", name: as[string](actual["name"]), project: as[string](actual["project"]), isProtected: actual["protect"] == true,
 		disks: diskNames(removedDisks(plan, actual)), discarded: plan["discard_disks"],
 	}
 	if isRebuilt {
