@@ -229,6 +229,12 @@ func (j *judge) creation(ctx context.Context, plan object, earlier succession) s
 	}
 	if open := openValues(j.config, true); len(open) > 0 && verdict.Refusal != nil {
 		verdict = doubted(verdict, open)
+		j.run.Skips(shortName(plan))
+	} else if !verdict.IsAnswered() {
+		j.run.Skips(shortName(plan))
+		if steps == nil && err == nil {
+			verdict.Unknown = append(verdict.Unknown, "only the apply knows its name or its project")
+		}
 	} else if verdict.Refusal != nil && verdict.Refusal.Code == "vm.conflict" {
 		if other, _ := old.find(ctx, lower(as[string](plan["project"])), shortName(plan)); other != nil {
 			verdict.Refusal.Remedy = "choose another name, or import that VM: tofu import ADDRESS " + other.ID +
