@@ -133,12 +133,13 @@ test-matrix: packages develop ## Like test-host on Debian 13, with a Debian gues
 simulate: develop ## Let faults strike a simulated cluster, on a fresh seed. ARGS="--faults 500".
 	@exec $(BIN)/python -m tests.simulation --jobs $$(nproc) $(ARGS)
 
-soak: packages develop ## Run 2,000 simulated faults, all repetitions, fio and stressapptest in a guest, and the tests of the benchmarks, and kill nodes and VMs by the hundred. ARGS="--restarts 100 --starts 300".
+soak: packages develop ## Run 2,000 simulated faults, all repetitions, 300 pairs of OpenTofu configurations, fio and stressapptest in a guest, and the tests of the benchmarks, and kill nodes and VMs by the hundred. ARGS="--restarts 100 --starts 300".
 	@tests/install-packages --only mmdebstrap:mmdebstrap
 	@$(MAKE) simulate ARGS="--faults 2000"
 	@$(MAKE) simulate ARGS=--plants
 	@$(MAKE) native-test fuzz ARGS=
 	@KILLS=50 $(BIN)/python -m pytest -q -n $(JOBS) $$(grep -rlE 'tests\.sampling|"KILLS"' tests --include='test_*.py')
+	@$(BIN)/python -m tests.integrations.opentofu.pairs --pairs 300 --jobs 2
 	@exec $(BIN)/python -m tests.guest.soak $(ARGS)
 
 bench: packages develop ## Run benchmarks. ARGS: make bench ARGS="boot --json" (boot, hde, acp; all: --help).

@@ -35,12 +35,16 @@ class Host(Node):
 
 @contextmanager
 def running_hosts(**settings: str) -> Iterator[Cluster]:
+    with Lab() as lab, routed_hosts(lab, lab.namespace("router"), **settings) as cluster:
+        yield cluster
+
+
+@contextmanager
+def routed_hosts(lab: Lab, router: Namespace, **settings: str) -> Iterator[Cluster]:
     """Keeps this thread in the router's namespace, where OpenTofu and the commands then run."""
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="novacron-tofu-")))
         root.chmod(0o755)  # QEMU runs as another user.
-        lab = stack.enter_context(Lab())
-        router = lab.namespace("router")
         router.sysctl({"net.ipv4.ip_forward": 1})
         stack.enter_context(router.entered())
         cluster = Cluster(root, **settings)

@@ -1,0 +1,1 @@
+"""Pairs of configurations, of which OpenTofu's plan must tell the truth."""
