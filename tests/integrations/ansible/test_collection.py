@@ -111,10 +111,12 @@ def test_a_member_checks_applies_and_prunes_and_no_secret_shows(ansible, node):
 
 def test_a_failed_task_says_why_and_whether_it_has_changed_anything(ansible, node):
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        # The VM can be created, but not started.
         blocked = VM | {"state": "running", "publish": f"127.0.0.1:{taken.getsockname()[1]}:80"}
-        # Other steps could free a port, so with them the node's refusal does not stop the file.
-        site = {"projects": {"other": {}}, "vms": {"blocked": blocked, "later": VM}}
+        # No plan foresees that QEMU refuses this kernel, so the VM is created, but not started.
+        (kernel := ansible.home / "broken").write_bytes(b"x" * 1024)
+        node.command("image", "import", str(kernel), "--kind", "boot", "--name", "broken")
+        broken = VM | {"state": "running", "kernel": "broken"}
+        site = {"projects": {"other": {}}, "vms": {"blocked": broken, "later": VM}}
         (ansible.home / "site.yaml").write_text(yaml.dump(site))
         invalid = {"vms": {"a": VM | {"cpus": "many"}, "b": VM | {"user_data": "key: hunter2"}}}
         results = ansible.play(
