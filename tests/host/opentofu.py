@@ -38,7 +38,7 @@ def prepare(host: Host) -> None:
     (host.home / "infrastructure/appliance.raw").write_bytes(disk("appliance"))
 
 
-def follow(host: Host, *left_out: str) -> None:
+def run_guide(host: Host, *left_out: str) -> None:
     """Write the page's files and type its commands, with `yes` for each question."""
     blocks, exports = list(manual.blocks(PAGE)), ["export TF_CLI_ARGS=-no-color"]
     assert set(left_out) <= {block.heading for block in blocks}
