@@ -99,12 +99,13 @@ class World:
     def clear(self, project: str) -> None:
         """Remove what would keep the nodes busy during the later chains."""
         self.settle(project)
-        if self.others(project)["protections"]:
-            run(self.first, "site", "unprotect", "--name", project, "--from", OTHER_SITE)
         for id, vm in self.vms(project).items():
             if vm.view["protect"]:
                 run(vm.node, "vm", "edit", id, "--no-protect")
             run(vm.node, "vm", "delete", id, "--force")
+        # Only now, because the end of a protection keeps its VMs busy for a moment.
+        if self.others(project)["protections"]:
+            run(self.first, "site", "unprotect", "--name", project, "--from", OTHER_SITE)
         for network in self.others(project)["networks"]:
             run(self.first, "network", "delete", network["name"])
         with self._granting:
