@@ -89,6 +89,7 @@ ALLOWED_BLOCKING = {
     ("novacron/cli/task_progress.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/follower.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/declarative/cluster.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/declarative/command.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/declarative/unplanned_quota.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/vm/access.py", "time.sleep"): "a command has no event loop",
     (

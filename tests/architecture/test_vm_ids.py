@@ -54,7 +54,6 @@ CASTS = {
 """What each module may turn into a ``VmId``. Prefer to declare the type where the text comes from."""
 MATCHING = {
     "api/names",
-    "api/sequences",  # Its VMs may not exist yet.
     "tasks/references",
     "host/vm_references",
     "images/locator",  # It matches the names of nodes.

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from novacron.files.stored import new_id
 from novacron.orchestration.backups.restore_placement import Place
 from novacron.orchestration.backups.restore_plan import PlannedVm
 from novacron.orchestration.host.promises import Change, Ending, PlacedVm
 from novacron.orchestration.networks.promises import dropped_ports, published_ports
 from novacron.units import VmId
 from novacron.vm.cloud_init.seed import instance_id
-from novacron.vm.spec import Vm
+from novacron.vm.spec import Vm, new_vm_id
 
 
 def change_of_restores(
@@ -21,7 +20,7 @@ def change_of_restores(
     pool_for: Callable[[str], str],
 ) -> Change:
     """*successors* has the ids of the VMs that an earlier run has restored, by their former ids."""
-    ids = {**successors, **{one.choice.vm.id: VmId(new_id()) for one in planned}}
+    ids = {**successors, **{one.choice.vm.id: new_vm_id() for one in planned}}
     vms, endings = {}, []
     for one in planned:
         vm, where = _restored(one, ids, pool_for), places[one.vm.name]
