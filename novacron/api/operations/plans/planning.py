@@ -137,7 +137,9 @@ def is_unavailable(error: NovaCronError) -> bool:
 def unavailable_plan(error: NovaCronError) -> responses.Plan:
     """Return the plan of a dry run that has failed for an *error* of that kind."""
     if error.code == StreamInvalidError.code:  # Release 290191266 cannot parse the request.
-        return unknown_plan("the node that would make it runs an older release")
+        return unknown_plan(
+            "the node that would make it runs an older release; upgrade the older node"
+        )
     return unknown_plan(str(error))
 
 
