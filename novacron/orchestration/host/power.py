@@ -52,6 +52,8 @@ SETTLE_SECONDS = 10.0
 """How long a cancellation waits for the clean-up after QEMU's exit, which a lost pool can block."""
 PRESS_INTERVAL_SECONDS = 5.0
 """The power button is pressed repeatedly: a guest that is still booting misses the first press."""
+LATE_SHUTDOWN_SECONDS = 3600.0
+"""How long a guest may still obey the power button that a failed task has pressed."""
 
 
 class VmPower:

@@ -34,7 +34,7 @@ from novacron.tasks.record import LastingEffect, UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
-from novacron.vm.cloud_init.seed import refresh_seed
+from novacron.vm.cloud_init.seed import refresh_seed, write_seed
 from novacron.vm.devices import registry, state_files
 from novacron.vm.devices.firmware import firmware_of, variables_file
 from novacron.vm.devices.registry import writable_disks
@@ -52,6 +52,7 @@ from novacron.vm.storage.drivers import driver_for, trash_of
 
 if TYPE_CHECKING:
     from novacron import responses
+    from novacron.vm.storage.pools import Pools
 
 MAX_TRASH_ENTRIES_PER_VM: Final = 500
 """Entries are part of the VM's record, which must fit in one message to a peer."""
@@ -287,6 +288,9 @@ class VmRestores:
             ).model_copy(update=changes),
         )
         await state_files.restore(self._pools, vm, restored, target.state_files)
+        if not vm.provisioning().has_seed:
+            # The snapshot of a rebuilt VM may have one, whose file has not followed a migration.
+            await renew_seed(self._pools, restored)
 
         unused = [] if entry else list(copies.values())
         unused += state_files.left_by_firmware(vm, restored)
@@ -328,7 +332,7 @@ class VmRestores:
     def _image_name_after(self, vm: Vm, restored: Vm) -> dict[str, str]:
         """Return the field ``image`` if the restore crosses a rebuild, and that image is known."""
         now, then = vm.root_disk(), restored.root_disk()
-        if now is None or then is None or now.build == then.build:
+        if now is None or then is None or now.id == then.id:
             return {}
         image = self._inventory.images.get(then.image or "")
         return {"image": image.name} if image else {}
@@ -489,6 +493,15 @@ class VmRestores:
         for file in set(files) - needed:
             await self._overlays.shared.publish(vm)
             await driver_for(self._pools, vm.pool).delete(file)
+
+
+async def renew_seed(pools: Pools, vm: Vm) -> None:
+    """Write the cloud-init seed of the stopped *vm*, if it has one."""
+    if vm.provisioning().has_seed:
+        home = driver_for(pools, vm.pool)
+        write = partial(write_seed, home.pool, vm)
+        await home.prepare_home(vm, write)
+        await write()
 
 
 @contextlib.contextmanager

@@ -16,8 +16,9 @@ from novacron.files.stored import Stored, new_id
 from novacron.orchestration.host import Host, device_limits
 from novacron.orchestration.host.admission import Purpose, validate_spec
 from novacron.orchestration.host.failover_checks import notes_on_protection
+from novacron.orchestration.host.power import LATE_SHUTDOWN_SECONDS
 from novacron.orchestration.host.promises import Change, Loss
-from novacron.orchestration.storage.restores import CleanUpTask, check_room_in_trash
+from novacron.orchestration.storage.restores import CleanUpTask, check_room_in_trash, renew_seed
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.power_commands import StartTask
@@ -34,11 +35,10 @@ from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.units import VmId
-from novacron.vm.cloud_init.seed import write_seed
 from novacron.vm.devices import state_files
 from novacron.vm.devices.firmware import VARIABLES_NAME, firmware_of, new_variables, variables_file
 from novacron.vm.devices.seed import cloud_init_seed_disk
-from novacron.vm.errors import VmConflictError, VmUnresponsiveError
+from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.spec import Disk, Image, Provisioning, Snapshot, Vm
 from novacron.vm.storage.drivers import driver_for
 
@@ -158,7 +158,8 @@ class RootSwaps:
             if create_disk is not None:
                 await create_disk()
                 # That can take hours, during which the guest has run.
-                await self.check(self._inventory.get(vm.id), system, consumed)
+                vm = self._inventory.get(vm.id)
+                await self.check(vm, system, consumed)
             variables = await self._next_variables(vm, consumed)
             with self._keeping_room(vm):
                 notes = [*notes, *await self._shut_down(context, vm, shutdown_seconds)]
@@ -210,6 +211,11 @@ class RootSwaps:
                 notes.append(
                     f"the guest did not shut down within {seconds:g} s, and was powered off"
                 )
+            except BaseException:  # A cancellation arrives in a group.
+                # The rollback finds the guest running, but it may be shutting down.
+                if guest := self._power.state(vm.id).guest:
+                    guest.restart_until = trio.current_time() + LATE_SHUTDOWN_SECONDS
+                raise
         await self._power.stop(vm, force=True, timeout_seconds=0)
         return notes
 
@@ -221,23 +227,23 @@ class RootSwaps:
         consumed: Snapshot | None,
         variables: bytes | None,
     ) -> Vm:
-        """Change the files and the record of the stopped *vm*. After a rollback, a boot renews the seed."""
+        """Change the files and the record of the stopped *vm*."""
         home = driver_for(self._pools, vm.pool)
         if variables is not None:
             copy = state_files.snapshot_copies(vm, entry.id)[VARIABLES_NAME]
             await home.write_file(copy, await state_files.read(self._pools, variables_file(vm)))
-            await home.write_file(variables_file(vm).file, variables)
             entry = entry.model_copy(update={"state_files": {VARIABLES_NAME: copy}})
-        if system.provisioning.has_seed:
-            write = partial(write_seed, home.pool, _with_system(vm, system))
-            await home.prepare_home(vm, write)
-            await write()
+        await renew_seed(self._pools, _with_system(vm, system))
 
         def swap(now: Vm) -> Vm:
             check_unprotected(now, f"replace the root disk of {now.name}")
             return _swapped(now, system, entry, consumed).with_new_generation_id()
 
-        return await self._inventory.modify(vm.id, swap)
+        after = await self._inventory.modify(vm.id, swap)
+        # Only now: a node that recovers the VM finds the former variables through the record.
+        if variables is not None:
+            await home.write_file(variables_file(vm).file, variables)
+        return after
 
     async def roll_back(self, undo: UndoRootSwap) -> Trashed:
         """Return to the former root disk, and boot the VM if the task has stopped it."""
@@ -251,8 +257,11 @@ class RootSwaps:
             vm = await self._revert_record(vm, entry, undo)
         is_former = any(disk.id == undo.former_id for disk in vm.disks)
         copy = state_files.snapshot_copies(vm, undo.entry).get(VARIABLES_NAME)
-        if is_former and copy and not self._power.state(vm.id).has_qemu:
-            await driver_for(self._pools, vm.pool).rename_file(copy, variables_file(vm).file)
+        if is_former and not self._power.state(vm.id).has_qemu:
+            if copy:
+                await driver_for(self._pools, vm.pool).rename_file(copy, variables_file(vm).file)
+            with contextlib.suppress(VmError):  # a rollback must also work in a full pool
+                await renew_seed(self._pools, vm)
         # Whatever the record still names is spared.
         seed = cloud_init_seed_disk(vm.id, vm.pool).file
         await self._clean_up_later(vm, [(undo.root.pool, undo.root.file)], [seed])

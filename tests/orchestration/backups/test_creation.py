@@ -10,11 +10,13 @@ from bench.harness import ROOT
 from novacron.orchestration.availability.replication import blocks
 from novacron.orchestration.backups.requests import CreateBackup, OfBackup
 from novacron.orchestration.frame.requests import OfVm, StopVm
+from novacron.orchestration.storage.images.requests import RebuildVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
     DeleteSnapshot,
     ResizeDisk,
     RestoreSnapshot,
+    RestoreTrashEntry,
     TakeSnapshot,
 )
 from novacron.vm.backups import writer
@@ -32,7 +34,7 @@ from tests.orchestration.backups.nodes import (
     migrate,
     restored,
 )
-from tests.orchestration.qemu_host import MIB, create, do, ended, until
+from tests.orchestration.qemu_host import MIB, bring, create, do, ended, until
 from tests.orchestration.replicas import next_round, write
 from tests.vm.backups.repositories import shell
 from tests.vm_names import vm_named
@@ -78,6 +80,24 @@ async def test_restic_and_qemu_img_alone_restore_a_disk_as_the_manual_shows(a, t
     script = "\n".join(re.findall(r"(?m)^    (?!export)(.*)", section.partition("\n## ")[0]))
     shell(tmp_path / "vault", script.replace("ID", id), tmp_path)
     assert (tmp_path / "root.raw").read_bytes() == disks(a)["root"]
+
+
+@pytest.mark.slow
+async def test_only_the_root_disk_is_read_in_full_after_a_rebuild_and_its_return(a, tmp_path):
+    (tmp_path / "image").write_bytes(b"\7" * MIB)
+    await bring(a, "image", tmp_path / "image", "disk")
+    await filled(a)
+    await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
+    await back_up(a)
+    await write(a, "write -P 9 0 4k", "data")
+    request = RebuildVm(vm="db", image="image", force=True, timeout=0)
+    [entry] = (await do(a, a.rebuilds.rebuild, request))["trash"]
+    assert list((await back_up(a))["full_reads"]) == ["root"]
+    assert await restored(a) == disks(a)
+    await stop(a)
+    await do(a, a.trash.restore, RestoreTrashEntry(entry=entry["id"]))
+    assert list((await back_up(a))["full_reads"]) == ["root"]
+    await assert_no_leftovers(a)
 
 
 @pytest.mark.slow

@@ -4,15 +4,24 @@ import subprocess
 
 import pytest
 
-from novacron.orchestration.frame.requests import EditVm
+from novacron.orchestration.frame.requests import DeleteVm, EditVm
+from novacron.orchestration.host.hooks import PeerRelease
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.nodes.vm_catalog.records import VmRecord
 from novacron.orchestration.projects.core import use_of
 from novacron.orchestration.storage.images.requests import RebuildVm
-from novacron.orchestration.storage.requests import AddDisk, RestoreTrashEntry
+from novacron.orchestration.storage.requests import (
+    AddDisk,
+    CloneVm,
+    DeleteSnapshot,
+    RestoreTrashEntry,
+)
 from novacron.vm.cloud_init.seed import instance_id, seed_files
 from novacron.vm.devices.firmware import variables_file
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.versions import check_receiver
+from tests.orchestration.disk_contents import assert_clean
+from tests.orchestration.networks.reserving import nodes
 from tests.orchestration.qemu_host import (
     MIB,
     bring,
@@ -113,6 +122,18 @@ async def test_a_snapshot_outlasts_a_rebuild_and_the_purge_of_the_old_root_disk(
         assert seed_files(web(parts))["meta-data"] == seed_files(before)["meta-data"]
 
 
+async def test_a_snapshot_gets_the_seed_that_the_vm_has_lost_since(host, tmp_path):
+    async with host.running() as parts:
+        await prepare(parts, tmp_path)
+        await take(parts, "earlier")
+        # As after a return to a root disk without cloud-init, and a migration.
+        disks = tuple(disk for disk in web(parts).disks if disk.kind != "seed")
+        await parts.inventory.update(web(parts).id, disks=disks)
+        (vm_directory(parts, web(parts)) / "seed.iso").unlink()
+        await restore(parts, "earlier")
+        assert has_current_seed(parts)
+
+
 async def test_a_refusal_leaves_the_guest_running(host, tmp_path):
     async with host.running() as parts:
         before = await prepare(parts, tmp_path, start=True)
@@ -162,6 +183,7 @@ async def test_the_uefi_variables_go_with_the_root_disk_also_if_the_start_fails(
             await parts.inventory.update(before.id, wanted="stopped")
         assert (web(parts).disks, web(parts).snapshots) == (before.disks, ())
         assert (web(parts).provisioning(), variables.read_bytes()) == (before.provisioning(), used)
+        assert has_current_seed(parts)
         assert sorted(layers(parts)) == ["data", "root"]
 
         [entry] = (await do(parts, parts.rebuilds.rebuild, request()))["trash"]
@@ -170,6 +192,63 @@ async def test_the_uefi_variables_go_with_the_root_disk_also_if_the_start_fails(
         assert variables.read_bytes() == used
         await empty_trash(parts)
         assert [*variables.parent.glob("*.fd")] == [variables]
+
+
+@pytest.mark.parametrize("is_site", [False, True])
+async def test_a_rebuild_bars_the_vm_from_no_older_node_or_site(
+    host, tmp_path, monkeypatch, is_site
+):
+    async def no_support(version):
+        return False
+
+    async with host.running() as parts:
+        await prepare(parts, tmp_path)
+        if is_site:
+            monkeypatch.setattr(parts.context.hooks, "sites_support", no_support)
+        else:
+            older = PeerRelease("b", "b", 9, protects_vms=True)
+            monkeypatch.setattr(parts.admission.releases, "_peers", lambda: [older])
+        [note] = (await parts.rebuilds.plan(request()).refine()).notes
+        assert "keeps its cloud-init instance id" in note
+        assert note in (await do(parts, parts.rebuilds.rebuild, request()))["warning"]
+        check_receiver(web(parts), 9, "cannot migrate web", "an older node")
+        assert (content(parts, tmp_path), has_current_seed(parts)) == ("two", True)
+
+
+async def test_a_guest_that_obeys_a_cancelled_rebuild_late_is_started_again(host, tmp_path):
+    async with host.running() as parts:
+        before = await prepare(parts, tmp_path, start=True, restart="no")
+        guest = parts.power.guest_of(before)
+        task = await parts.rebuilds.rebuild(request(force=True, timeout=3600), "test")
+        await until(lambda: "shutting the guest" in str(parts.tasks.list("active")), "the shutdown")
+        await parts.tasks.cancel(task.id)
+        await idle(parts)
+        assert (web(parts).disks, web(parts).snapshots) == (before.disks, ())
+        assert (parts.power.guest_of(before), sorted(layers(parts))) == (guest, ["data", "root"])
+        await guest.terminate()
+        await until(lambda: parts.power.state(before.id).guest not in (None, guest), "the start")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pool", ["local", "team"])
+async def test_a_rebuilt_vm_migrates_with_its_old_root_disk_and_is_cloned_and_deleted(
+    new_data_directory, tmp_path, pool
+):
+    async with nodes("ab", new_data_directory, tmp_path) as members:
+        a, b = (one.parts for one in members)
+        await prepare(a, tmp_path, pool=pool)
+        await take(a, "earlier")
+        [entry] = (await do(a, a.rebuilds.rebuild, request()))["trash"]
+        await do(a, a.migration.migrate, MigrateVm(vm="web", to="b"))
+        await do(b, b.snapshots.delete, DeleteSnapshot(vm="web", snapshot="earlier"))
+        assert (content(b, tmp_path), web(b).root_disk().pool) == ("two", pool)
+        await do(b, b.clones.clone, CloneVm(vm="web", name="copy"))
+        await do(b, b.trash.restore, RestoreTrashEntry(entry=entry["id"]))
+        assert (content(b, tmp_path), web(b).user_data) == ("one", OLD)
+        for name in ("web", "copy"):
+            await do(b, b.vms.delete, DeleteVm(vm=name))
+        await empty_trash(b)
+        await assert_clean(b)
 
 
 @pytest.mark.slow

@@ -411,6 +411,11 @@ class ReplicaStore:
                 file = volumes.new_name(vm.id, disk.name, f"{round.moment} {round.at}")
                 here = {"file": file, "image": None}
             disks.append(disk.model_copy(update=here))
+        if (old := then.root_disk()) and all(disk.id != old.id for disk in vm.disks):
+            # The round is from before a rebuild, so it has another system.
+            vm = vm.with_provisioning(then.provisioning()).model_copy(
+                update={"append": then.append}
+            )
         # The firmware may have changed since, but the round has the variables of the earlier one.
         return with_firmware(vm.with_new_generation_id(), **firmware_of(then)).model_copy(
             update={

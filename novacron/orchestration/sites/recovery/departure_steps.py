@@ -8,6 +8,7 @@ import trio
 
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.power import LATE_SHUTDOWN_SECONDS
 from novacron.orchestration.sites.protection.sender import Sender
 from novacron.orchestration.sites.recovery.primaries import Primaries
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Step
@@ -18,7 +19,6 @@ from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 
 ROUND_ATTEMPTS: Final = 5
 RETRY_SECONDS: Final = 1.0
-LATE_SHUTDOWN_SECONDS: Final = 3600.0
 
 
 class StopStep(Step):

@@ -30,6 +30,7 @@ from novacron.vm.spec import Disk, Image, Provisioning, Vm
 from novacron.vm.storage import allocation, volumes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.names import is_catalog_name, stored_name
+from novacron.vm.versions import REBUILD_SPEC_VERSION
 
 _FIELDS = ("image", "kernel", "initrd")
 Images = Mapping[str, Image]
@@ -73,6 +74,7 @@ class Rebuilds:
         self._pools = host.pools
         self._power = host.power
         self._projects = host.admission.projects
+        self._releases = host.admission.releases
         self._tasks = host.tasks
         self._overlays = overlays
         self._swaps = swaps
@@ -95,7 +97,7 @@ class Rebuilds:
                     images[field] = self._inventory.image(reference, (IMAGE_FIELDS[field],))
         change = Change()
         with contextlib.suppress(VmError):  # The dry run raises it.
-            change = self._swaps.describe(vm, _new_system(vm, request, images))
+            change = self._swaps.describe(vm, _new_system(vm, request, images, build=""))
         return change._replace(refine=partial(self._preview, vm, request))
 
     async def _preview(self, vm: Vm, request: RebuildVm) -> Change:
@@ -110,11 +112,18 @@ class Rebuilds:
             elif reference:
                 kind = IMAGE_FIELDS[field]
                 images[field] = await self._fetcher.describe_image(reference, kind, named.pool)
-        system = _new_system(vm, request, images)
+        system = _new_system(vm, request, images, await self._new_build(vm))
         await self._swaps.check(vm, system, images=[*images.values()])
         await self._require_room(vm, system.root)
-        notes = notes_on_user_data(vm.with_provisioning(system.provisioning))
-        return self._swaps.describe(vm, system)._replace(notes=notes, unknown=unknown)
+        return self._swaps.describe(vm, system)._replace(notes=_notes(vm, system), unknown=unknown)
+
+    async def _new_build(self, vm: Vm) -> str:
+        """Return ``Disk.build``, or nothing if that would bar *vm* from an older node or site.
+
+        Cloud-init then runs all the same, because the new disk remembers no instance.
+        """
+        is_free = root_of(vm).build or await self._releases.all_support(REBUILD_SPEC_VERSION)
+        return secrets.token_hex(4) if is_free else ""
 
     def _check_allowed(self, vm: Vm, request: RebuildVm) -> None:
         check_unprotected(vm, f"rebuild {vm.name}")
@@ -172,9 +181,10 @@ class Rebuilds:
         await self._preview(vm, request)
         images = await self._fetch_images(context, await self._name_images(vm, request))
         await self._overlays.reconciled_guest(vm.id)
+        build = await self._new_build(vm)
         vm = self._inventory.get(vm.id)
         self._check_allowed(vm, request)
-        system = _new_system(vm, request, images)
+        system = _new_system(vm, request, images, build)
         await self._require_room(vm, system.root)
         await self._swaps.run(
             context,
@@ -182,7 +192,7 @@ class Rebuilds:
             system,
             create_disk=partial(self._create_disk, context, system.root, images.get("image")),
             shutdown_seconds=request.timeout,
-            notes=notes_on_user_data(vm.with_provisioning(system.provisioning)),
+            notes=_notes(vm, system),
         )
 
     async def _fetch_images(self, context: TaskContext, named: CreateVm) -> Images:
@@ -211,7 +221,17 @@ class Rebuilds:
         await driver.create_disk_from_image(root.file, image, root.size_bytes, report)
 
 
-def _new_system(vm: Vm, request: RebuildVm, images: Images) -> System:
+def _notes(vm: Vm, system: System) -> list[str]:
+    notes = [*notes_on_user_data(vm.with_provisioning(system.provisioning))]
+    if system.provisioning.has_seed and not system.root.build:
+        notes.append(
+            "the VM keeps its cloud-init instance id, because a node or paired site may run an older "
+            "release; if the image was made from this VM's disk, run `cloud-init clean --reboot` in the guest"
+        )
+    return notes
+
+
+def _new_system(vm: Vm, request: RebuildVm, images: Images, build: str) -> System:
     """Return what *request* makes of *vm*. Raises VmError. No I/O."""
     image, kernel, initrd = map(images.get, _FIELDS)
     has_kernel = bool(kernel) if request.kernel is not None else bool(vm.kernel)
@@ -229,7 +249,7 @@ def _new_system(vm: Vm, request: RebuildVm, images: Images) -> System:
     user_data = vm.user_data if request.user_data is None else request.user_data
     origin = image or kernel
     return System(
-        root=_new_root(vm, request.disk_bytes, image),
+        root=_new_root(vm, request.disk_bytes, image, build),
         kernel=(kernel.id if kernel else vm.kernel) if has_kernel else None,
         initrd=initrd.id if initrd else kept_initrd,
         append=(append or "console=ttyS0") if has_kernel else "",
@@ -242,7 +262,7 @@ def _new_system(vm: Vm, request: RebuildVm, images: Images) -> System:
     )
 
 
-def _new_root(vm: Vm, size_bytes: int | None, image: Image | None) -> Disk:
+def _new_root(vm: Vm, size_bytes: int | None, image: Image | None, build: str) -> Disk:
     old = root_of(vm)
     if size_bytes is None:
         size_bytes = max(old.size_bytes, image.size_bytes if image else 0)
@@ -255,6 +275,6 @@ def _new_root(vm: Vm, size_bytes: int | None, image: Image | None) -> Disk:
         "format": "qcow2",
         "size_bytes": volumes.round_disk_size(size_bytes, f"rebuild {vm.name}"),
         "image": image.id if image else None,
-        "build": secrets.token_hex(4),
+        "build": build,
     }
     return old.model_copy(update=changes)

@@ -23,6 +23,7 @@ from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.frame.peers import PeerStartingError
 from novacron.orchestration.frame.requests import DeleteVm, EditVm, StopVm
 from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.storage.images.requests import RebuildVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
     DeleteSnapshot,
@@ -124,6 +125,28 @@ async def test_a_replica_follows_its_disks_and_only_changes_are_sent(hosts):
 
         await a.vms.edit(EditVm(vm="db", replicate_seconds=0))
         await until(lambda: not held_files(b), "its removal")
+
+
+@pytest.mark.slow
+async def test_a_replica_has_the_whole_system_from_before_or_after_a_rebuild(hosts, tmp_path):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        (tmp_path / "image").write_bytes(b"\7" * MIB)
+        await bring(a, "image", tmp_path / "image", "disk")
+        await two_disks(a)
+        await write_both(a, 5)
+        await next_round(a)
+        before, store = vm_named(a.inventory, "db"), b.replication.replica_store
+        [earlier] = store.rounds()
+        keys = {"user_data": "#cloud-config\nhostname: new\n", "force": True, "timeout": 0}
+        await do(a, a.rebuilds.rebuild, RebuildVm(vm="db", image="image", **keys))
+        after = vm_named(a.inventory, "db").model_copy(update={"append": "root=/dev/vda2"})
+        old = store._spec_from_replica(after, earlier)
+        assert (old.provisioning(), old.append) == (before.provisioning(), before.append)
+        assert [disk.id for disk in old.disks] == [disk.id for disk in before.disks]
+
+        await next_round(a)
+        assert await replica(b) == disks(a)
+        assert (disks(a)["root"][0], disks(a)["data"][0], len(held_files(b))) == (7, 5, 2)
 
 
 class Gate:

@@ -12,6 +12,7 @@ from novacron.orchestration.backups.requests import (
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.frame.requests import DeleteVm, OfVm
 from novacron.orchestration.host.costs import task_started
+from novacron.orchestration.storage.images.requests import RebuildVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
     CloneVm,
@@ -30,7 +31,7 @@ from tests.orchestration.backups.test_creation import start, stop
 from tests.orchestration.backups.test_views import stalled_backup
 from tests.orchestration.disk_contents import assert_clean, mebibytes
 from tests.orchestration.projects.shop import add_project, edit_project, settled
-from tests.orchestration.qemu_host import MIB, create, do, ended, state, until
+from tests.orchestration.qemu_host import MIB, bring, create, do, empty_trash, ended, state, until
 from tests.orchestration.replicas import write
 from tests.orchestration.storage.lvm.nodes import POOL, san_cluster
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
@@ -107,6 +108,22 @@ async def test_a_running_vm_is_snapshotted_resized_cloned_and_trashed(node):
     await start(a)
     assert await mebibytes(a) == expected
     await assert_clean(a)
+
+
+async def test_a_running_vm_is_rebuilt_and_gets_its_old_root_disk_back(node, tmp_path):
+    (tmp_path / "image").write_bytes(b"\7" * MIB)
+    await bring(node, "image", tmp_path / "image", "disk")
+    await create(node, "db", pool=POOL, firmware="uefi")
+    await write(node, "write -P 1 0 1M")
+    request = RebuildVm(vm="db", image="image", force=True, timeout=0)
+    [entry] = (await do(node, node.rebuilds.rebuild, request))["trash"]
+    assert await mebibytes(node) == [7]
+    await stop(node)
+    await do(node, node.trash.restore, RestoreTrashEntry(entry=entry["id"]))
+    assert await mebibytes(node) == [1]
+    await empty_trash(node)
+    assert len(await volumes(node)) == 1
+    await assert_clean(node)
 
 
 async def test_backups_need_no_volume_and_never_fail_the_guest(node):
