@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
 
 from novacron.errors import missing_of
 from novacron.orchestration.frame.records.primaries import PRIMARIES
-from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.nodes.vm_catalog.records import VMS, VmRecord
 from novacron.orchestration.sites.copies.records import COPIES
 from novacron.parsing.project_names import SEPARATOR, full_name, in_project, project_of, short_name
 from novacron.security.access.scope import ProjectScope
@@ -72,8 +72,10 @@ def point_elsewhere(
         project = project_of(vm.name)
         # Else the record has only outlasted its VM, or the call has named another node.
         if not scope.may_use(project) or (SEPARATOR in typed and project_of(typed) != project):
-            if may_see(project):  # To all others, it must look like a VM that never was.
+            if may_see(project):
                 error.elsewhere = {"kind": "project", "project": project}
+            elif _was_visible(caller, vm.spec if isinstance(vm, VmRecord) else vars(vm)):
+                error.elsewhere = {"kind": "project"}
             return
     names = [full_name(ProjectScope.of(caller.principal).current, typed)]
     primary = cluster.view(PRIMARIES).get(id)
@@ -88,6 +90,14 @@ def point_elsewhere(
             was_here = (record := cluster.view(PRIMARIES).get(other.id)) and record.former
             error.elsewhere = {"kind": "site" if was_here else "copy", "site": other.site}
             error.why = error.why or f"site {other.site} runs it"
+        elif other.id == id and primary is not None and _was_visible(caller, primary.former or {}):
+            error.elsewhere = {"kind": "project"}
+
+
+def _was_visible(caller: Caller, spec: Mapping[str, Any]) -> bool:
+    """To all who could never see a VM, it must look like one that never was."""
+    projects = filter(_may_see(caller), map(project_of, spec.get("former_names", ())))
+    return any(not caller.scope.predates(one, spec.get("created_at", 0.0)) for one in projects)
 
 
 def _may_see(caller: Caller) -> Callable[[str], bool]:
