@@ -28,6 +28,8 @@ from novacron.api.rest.validation import parse_request
 from novacron.errors import DeniedError, NotFoundError, NovaCronError
 from novacron.orchestration.frame.assumptions import Outcome, Trial
 from novacron.orchestration.frame.cluster_records import judging
+from novacron.orchestration.host.projects import ProjectGuard
+from novacron.orchestration.storage.images.records import IMAGES
 from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.project_names import full_name, in_project, project_of
 from novacron.security.access.policy import decide
@@ -55,8 +57,8 @@ STEP_BYTES: Final = 4096
 IDLE_SECONDS: Final = 900.0
 CALL_SECONDS: Final = hang_timeout(10.0)
 """No further step is begun after this, so that the call ends within the request's time limit."""
-_FREEING_DISK_QUOTA: Final = ("image.delete", "plan.cluster.image.delete", "plan.trash.purge")
-_NAMING_VMS: Final = ("after", "near", "away_from", "rules", "vms")
+_FREEING_DISK_QUOTA: Final = ("image.delete", "plan.trash.purge")
+_NAMING_VMS: Final = ("near", "away_from", "rules", "vms")
 _NAMING_IMAGES: Final = ("image", "iso", "extra_isos", "kernel", "initrd", "images")
 
 Find = Callable[[str, str], tuple["Operation", dict[str, str]]]
@@ -75,7 +77,7 @@ class _Sequence:
         """The VMs of which a step has left the result unknown, as that step named them."""
         self.has_deletions = False
         self.frees_disk_quota = False
-        """Whether a step deletes an image or purges the trash, which the sums do not follow."""
+        """Whether a step may free disk quota in a way that the sums do not follow, as a purge does."""
         self.frees_host_addresses = False
         """Whether a step removes subnets or outside addresses, which the hosts still have."""
         self.is_settled = False
@@ -97,6 +99,9 @@ class _Call:
 
     def full(self, name: object) -> str:
         return full_name(self.project, str(name)).lower()
+
+    def may_use(self, name: str) -> bool:
+        return ProjectScope.of(self.principal).allows(name)
 
 
 class Sequences(Group):
@@ -154,12 +159,10 @@ class Sequences(Group):
         try:
             call = self._authorize(caller, step)
             if call.operation.name == "image.import":
-                name = step.body.get("name") or stored_name(str(step.body.get("url", "")))
-                sequence.images.add(call.full(name))
-                return unknown_plan("an image is checked only when it is imported")
+                return await self._plan_import(sequence, call)
+            if call.operation.name == "plan.cluster.image.delete":
+                return await self._plan_image_deletion(sequence, caller, call)
             sequence.frees_disk_quota |= call.operation.name in _FREEING_DISK_QUOTA
-            # Even if it is refused: a client may purge the trash that holds the image.
-            sequence.has_deletions |= call.operation.name == "plan.cluster.image.delete"
             if call.operation.answer != "Plan":
                 if call.operation.name.startswith("vm.") and "name" in step.body:
                     sequence.unjudged.add(call.full(step.body["name"]))  # Such as a clone.
@@ -171,6 +174,44 @@ class Sequences(Group):
             if isinstance(exc, DeniedError):
                 caller.note_refusal(exc)
             return unknown_plan(str(exc)) if is_unavailable(exc) else refused_plan(exc)
+
+    async def _plan_import(self, sequence: _Sequence, call: _Call) -> responses.Plan:
+        body = call.step.body
+        name = call.full(body.get("name") or stored_name(str(body.get("url", ""))))
+        sequence.images.add(name)
+        size = body.get("size")
+        if isinstance(size, int | float) and 0 < size < 2**63 and call.may_use(name):
+            context = self._orchestration.context
+            trial = Trial(sequence.claims.assumptions_for(None), context.own.id)
+            try:
+                with judging(trial):
+                    # The check discounts a namesake, which the sums have freed already.
+                    claimed = int(size) + self._image_bytes(name)
+                    await ProjectGuard(context.hooks).admit_upload(name, "image", claimed)
+            except ProjectQuotaError as exc:
+                if not _is_in_doubt(sequence, call, exc.code, has_result=False):
+                    raise
+            sequence.claims.count_image(name, int(size))
+        return unknown_plan("an image is checked only when it is imported")
+
+    async def _plan_image_deletion(
+        self, sequence: _Sequence, caller: Caller, call: _Call
+    ) -> responses.Plan:
+        # Even if it is refused: a client may purge the trash that holds the image.
+        sequence.has_deletions, was_in_doubt = True, sequence.frees_disk_quota
+        sequence.frees_disk_quota = True
+        plan, name = await self._judge(sequence, caller, call), call.full(call.in_path["image"])
+        if not plan["refusal"] and call.may_use(name) and (size := self._image_bytes(name)):
+            sequence.claims.count_image(name, -size)
+            sequence.frees_disk_quota = was_in_doubt
+        return plan
+
+    def _image_bytes(self, name: str) -> int:
+        """Return what the image with this full name counts in its quota, or 0."""
+        contents = self._orchestration.context.cluster.view(IMAGES).values()
+        images = [file.image for content in contents for file in content.files.values()]
+        images += self._orchestration.host.inventory.images.values()
+        return next((one.file_bytes for one in images if one.name.lower() == name), 0)
 
     def _authorize(self, caller: Caller, step: Step) -> _Call:
         """Find the step's dry run, or else its operation. Raises as the gate does."""
@@ -205,6 +246,7 @@ class Sequences(Group):
         # The checks of a relation or a firewall rule see the other VM as it is now.
         if plan["refusal"] and (
             others := _naming(body, _NAMING_VMS, lambda name: bool(claims.find(call.full(name))))
+            + _naming(body, ["after"], lambda name: claims.has_arrived(call.full(name)))
         ):
             body = _without(body, others) | _untouched_vms(claims, call, body)
             if "vms" in others and not (body["vms"] or body.get("tags")):

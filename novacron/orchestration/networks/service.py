@@ -12,7 +12,7 @@ import trio
 
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.errors import StateUnavailableError
-from novacron.orchestration.frame.cluster_records import is_released, with_assumed
+from novacron.orchestration.frame.cluster_records import assumed_networks, is_released, with_assumed
 from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import Inventory
@@ -296,6 +296,8 @@ class NetworkAdministration:
         record = self._topology.nodes.get(node.id)
         if node != self._own and node.id not in self._peers.round_trips():
             return "node is unreachable"
+        if network.name in assumed_networks():
+            return ""
         if record is None:
             return "node has not reported its networks; its release may be too old"
         if network.id in record.ready:

@@ -210,6 +210,54 @@ async def test_a_member_has_only_the_rights_of_each_step(node: Node, web: Vm) ->
         moved = (await client.get(f"/vms/shop_{web['id']}")).json()
     assert moved["elsewhere"] == {"kind": "project", "project": "default"}
 
+    async with node.client() as client:
+        assert (await client.patch("/projects/shop", json={"allows": ["user-network"]})).is_success
+        assert (await client.patch("/vms/web", json={"name": "shop_web"})).is_success
+    async with node.client(member) as client:
+        left = [(await client.get(f"/vms/{one}")).json() for one in (web["id"], "web")]
+    assert [one.get("elsewhere") for one in left] == [{"kind": "project"}, None]
+    assert "shop" not in str(left)
+
+
+async def test_a_new_network_can_get_its_gateway(node: Node) -> None:
+    own = node.real[Orchestration].context.own.name
+    edits = (step("PATCH /networks/back", gateway_node=name) for name in (own, "nowhere"))
+    *passed, unknown = await refusals(node, step("POST /networks", **BACK), *edits)
+    assert passed == ["", ""]
+    assert "node nowhere not found" in unknown
+
+
+@pytest.mark.slow
+async def test_a_tag_on_another_vm_lifts_no_refusal_of_a_start_order(
+    pair: Pair, web_on_b: Vm
+) -> None:
+    on_a = "/nodes/a/vms"
+    tag, refused, *passed = await refusals(
+        pair.a,
+        step("PATCH /vms/web", tags=["a"]),
+        create("one", on_a, after=[web_on_b["id"]]),
+        create("db", on_a),
+        create("one", on_a, after=["db"]),
+    )
+    assert [tag, *passed] == [""] * 3
+    assert "cannot start after" in refused
+
+
+async def test_an_image_of_known_size_counts_in_the_quota(node: Node) -> None:
+    def upload(name: str) -> dict:
+        return step("POST /images", name=name, size=2 * MIB)
+
+    project = step("POST /projects", name="shop", disk_bytes=3 * MIB)
+    *passed, image, vm = await refusals(
+        node, project, upload("shop_a"), upload("shop_b"), create("shop_a", disk_bytes=2 * MIB)
+    )
+    assert passed == ["", ""]
+    assert all("2 MiB in use, 2 MiB more requested" in one for one in (image, vm))
+
+    async with node.client() as client:
+        assert (await client.post("/projects", json={"name": "shop", "disk_bytes": MIB})).is_success
+    assert await refusals(node, upload("shop_a"), secret=await token(node, "default")) == [""]
+
 
 async def test_new_vms_share_the_addresses_of_a_subnet(node: Node) -> None:
     vms = [create(f"vm{number}", nics=[{"network": "back"}]) for number in range(6)]

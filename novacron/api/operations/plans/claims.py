@@ -73,6 +73,8 @@ class Claims:
         self._gone_ids: set[str] = set()
         self._first_room: dict[str, tuple[str, tuple[int, int]]] = {}
         """The node of each VM, and what it takes there, before the first step."""
+        self._first_place: dict[str, tuple[str, str]] = {}
+        """Likewise its node and its name, unless a step creates it."""
         self._sums = Assumptions()
         self.images: dict[str, set[str]] = {}
         self.trashed_images: dict[str, set[str]] = {}
@@ -81,6 +83,14 @@ class Claims:
     def find(self, reference: str) -> AssumedVm | None:
         """Return the VM with this id or full name in lower case, if a step has created or changed it."""
         return self.vms.get(self._ids.get(reference, short_name(reference)))
+
+    def has_arrived(self, reference: str) -> bool:
+        """Return whether only a step has brought this VM to its node, or lets *reference* mean it."""
+        if (vm := self.find(reference)) is None:
+            return False
+        node, name = self._first_place.get(vm.spec.id, ("", ""))
+        by_id = short_name(reference) == vm.spec.id and project_of(name) == project_of(vm.spec.name)
+        return node != vm.node or not (by_id or name == vm.spec.name)
 
     def is_gone(self, reference: str) -> bool:
         return reference in self._gone or short_name(reference) in self._gone_ids
@@ -111,6 +121,11 @@ class Claims:
             if collection in (NETWORKS.name, PROJECTS.name):
                 self._sums.records.setdefault(collection, {})[key] = record
         self._sums.new_networks.update(outcome.new_networks)
+
+    def count_image(self, name: str, size_bytes: int) -> None:
+        """Add a file to the quota of the image's project. A negative size frees that much."""
+        quota, project = self._sums.quota, project_of(name)
+        quota[project] = _plus(quota.get(project), Use(disk_bytes=size_bytes), 1)
 
     def _before_and_after(self, outcome: VmOutcome) -> tuple[AssumedVm | None, AssumedVm | None]:
         before, spec = self.vms.get(outcome.id), outcome.after
@@ -155,6 +170,7 @@ class Claims:
         if before is not None:
             if id not in self.vms:
                 self._first_room[id] = before.node, before.room
+                self._first_place[id] = before.node, before.spec.name
             trashed = Use(disk_bytes=before.use.disk_bytes) if outcome.to_trash else NOTHING
             self._count(before, before.use if after else before.use.beyond(trashed), -1)
             if before.runs and not (after and after.runs):
