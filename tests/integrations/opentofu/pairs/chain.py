@@ -130,7 +130,7 @@ class Chain:
         def prepare(draft: Draft) -> None:
             draft.kinds, draft.new.quota = ["preparation"], {}
             for vm in draft.new.vms.values():
-                vm.runs = vm.protect = False
+                vm.runs, vm.protect, vm.unprotects = False, False, True
             draft.new.vms[_SUBJECT].fails_over |= story == "fail_over"
             if story == "switch":
                 draft.new.protection.vms = [_SUBJECT]

@@ -39,6 +39,8 @@ class Vm:
     cpus: int = 1
     tag: str = "test"
     protect: bool = False
+    unprotects: bool = field(default=False, compare=False)
+    """It says `protect = false`, since to omit that leaves a protection that was set by hand."""
     fails_over: bool = False
     runs: bool = False
 
@@ -138,7 +140,7 @@ class Configuration:
             "memory": "64M",
             "cpus": vm.cpus,
             "tags": [vm.tag],
-            "protect": vm.protect or None,
+            "protect": vm.protect or (False if vm.unprotects else None),
             "on_node_loss": "restart" if vm.fails_over else None,
             "after": [_id(vm.after)] if vm.after else None,
             "state": "running" if vm.runs else "stopped",

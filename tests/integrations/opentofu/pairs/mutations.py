@@ -44,6 +44,8 @@ class Draft:
     def __init__(self, random: Random, now: Situation) -> None:
         self._random, self._now = random, now
         self.new = deepcopy(now.applied)
+        for vm in self.new.vms.values():
+            vm.unprotects = False
         self.kinds: list[str] = []
 
     def begin(self, label: str = LABELS[0]) -> None:
@@ -66,6 +68,14 @@ class Draft:
             self._try(*self._random.choices([*edits], [*edits.values()]))
         while len(self.kinds) < count:
             self._try(self._random.choice(MISTAKES))
+        self._keep_left_network()
+
+    def _keep_left_network(self) -> None:
+        """OpenTofu would delete it before a VM has left it, which a plan can only warn of."""
+        old = self._now.applied
+        users = (label for label, vm in old.vms.items() if FRONT in vm.nics)
+        if any(label in self.new.vms and FRONT not in self.new.vms[label].nics for label in users):
+            self.new.networks[FRONT] = old.networks[FRONT]
 
     def _try(self, kind: str) -> None:
         try:
@@ -138,7 +148,8 @@ class Draft:
         self.new.vms[unchanged].runs = True
 
     def protect(self) -> None:
-        self._vm().protect ^= True
+        vm = self._vm()
+        vm.protect, vm.unprotects = not vm.protect, self._maybe()
 
     def rebuild(self) -> None:
         self._vm().rebuild ^= True
@@ -313,5 +324,5 @@ class Draft:
             lambda label, vm: label in protected and vm.disks and self._is_off(label)
         )
         vm = self.new.vms[label]
-        vm.protect = False
+        vm.protect, vm.unprotects = False, True
         del vm.disks[self._any(vm.disks)]
