@@ -352,7 +352,8 @@ def test_a_plan_refuses_what_is_held_unless_its_holders_go_too(cluster, tofu, me
     create_vm(cluster.first, "stranger", "--disk", "1M", "--network", "held")
     assert "the network is in use by stranger" in tofu.fails("", "plan")
     cluster.first.run("vm", "delete", "stranger")
-    said = tofu.fails()
+    assert "first apply purge_trash = true" in tofu.fails(command="plan")
+    said = tofu.fails(command="destroy")
     assert "the apply stops at this image" in said
     assert [*tofu.state()] == ["novacron_image.kernel"]
     [entry] = [one for one in cluster.ask_all("cluster/trash")["entries"] if one["vm"] == "holder"]

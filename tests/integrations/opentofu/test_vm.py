@@ -283,6 +283,7 @@ def test_the_plan_refuses_a_replacement_that_would_leave_no_vm(cluster, tofu):
     run("project", "edit", "tight", "--disk", "50M")
     assert "Cannot replace VM tight" in tofu.run("apply", "plan", status=1)
     assert show(cluster, "tight_tight")["id"] == before
+    assert "1 destroyed" in tofu.destroy()  # It begins with the plan that is refused.
 
 
 def test_a_data_disk_goes_only_by_consent_and_a_rebuild_keeps_it(cluster, new_workspace):
@@ -347,7 +348,7 @@ def test_values_may_be_unknown_until_the_apply(cluster, tofu):
     assert (now["id"], now["nics"][0]) == (before["id"], before["nics"][0])
     assert now["networks"] == ["back", "front"]
     assert "cannot shrink" in tofu.fails(late(["back"], "1M"))
-    tofu.run("destroy", "-auto-approve", "-refresh=false")  # It would plan the shrinking first.
+    tofu.destroy()
     assert listed(cluster, "late") == []
 
 

@@ -227,6 +227,7 @@ func (image) Update(_ context.Context, req resource.UpdateRequest, resp *resourc
 }
 
 func (r image) Delete(ctx context.Context, req resource.DeleteRequest, resp *resource.DeleteResponse) {
+	defer r.session.Plans().Deleting()()
 	var state imageModel
 	resp.Diagnostics.Append(req.State.Get(ctx, &state)...)
 	c := r.session.Client(&resp.Diagnostics)

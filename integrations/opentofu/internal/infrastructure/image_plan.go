@@ -2,8 +2,10 @@ package infrastructure
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io/fs"
+	"os"
 	"slices"
 	"strings"
 
@@ -13,6 +15,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/types"
 
 	"novacron.internal/provider/internal/api"
+	"novacron.internal/provider/internal/client"
 	"novacron.internal/provider/internal/plans"
 )
 
@@ -124,6 +127,17 @@ func (r image) hasCopy(ctx context.Context, state imageModel, pool string) bool 
 	return slices.ContainsFunc(found.Copies, func(one api.ImageCopy) bool { return strings.EqualFold(one.Pool, pool) })
 }
 
+// importStep serves an upload too, since the node takes only the name and the size from it.
+func importStep(name, file string) plans.Step {
+	return func(c *client.Client) (api.Step, error) {
+		step, err := client.Describe(c, api.OpImageImport, api.ImageImportParams{Name: &name}, everywhere)
+		if info, missing := os.Stat(expandHome(file)); err == nil && missing == nil {
+			step.Body, err = json.Marshal(map[string]any{"name": name, "size": info.Size()})
+		}
+		return step, err
+	}
+}
+
 // showPlan is for the creation of name, the deletion of old, or both. The model says whether that purges.
 func (r image) showPlan(ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse, name, old string, m imageModel) {
 	c, replaces := r.session.ClientIfKnown(), !req.Plan.Raw.IsNull()
@@ -131,9 +145,10 @@ func (r image) showPlan(ctx context.Context, req resource.ModifyPlanRequest, res
 	s.Deletion = func(name string) plans.Step {
 		return plans.NewStep(api.OpClusterImageDelete, api.ClusterImageDeleteParams{Image: name}, everywhere)
 	}
-	// The node takes only the name from this step, for the VMs that follow. So it serves an upload too.
 	if name != "" {
-		s.Creation = []plans.Step{plans.NewStep(api.OpImageImport, api.ImageImportParams{Name: &name}, everywhere)}
+		var file types.String
+		req.Config.GetAttribute(ctx, path.Root("file"), &file)
+		s.Creation = []plans.Step{importStep(name, file.ValueString())}
 	}
 	s.Exists = func() error {
 		_, err := readImage(ctx, c, name)
@@ -147,7 +162,7 @@ func (r image) showPlan(ctx context.Context, req resource.ModifyPlanRequest, res
 		held, _ := imageHolders(ctx, c, found)
 		deletion := removal{noun: "image", purges: m.PurgeTrash.ValueBool()}
 		if v.Refusal.Why == saysOnlyTrash {
-			deletion.adjust(v, held.entries, replaces)
+			deletion.adjust(v, held.entries, !replaces && r.session.Plans().MayDestroy())
 		} else if replaces && deletion.purges {
 			// The VMs that are replaced with it are planned only after it.
 			v.Doubt()

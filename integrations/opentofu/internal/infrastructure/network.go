@@ -73,6 +73,15 @@ func (r network) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest,
 	s := plans.Subject{Kind: "network", Old: state.ID.ValueString(), Deletion: func(name string) plans.Step {
 		return plans.NewStep(api.OpNetworkDelete, api.NetworkDeleteParams{Network: name}, everywhere)
 	}}
+	s.Adjust = func(v *plans.Verdict, deleted string) {
+		// With create_before_destroy, which a provider is not told of, the NICs move in between.
+		if deleted != "" && v.Refusal != nil && len(v.Plans) > 1 && v.Plans[0].Refusal != nil && v.Plans[1].Refusal == nil {
+			v.Doubt()
+		} else if deleted != "" && v.Refusal == nil && run.Manages(plans.LeftNetwork, deleted) {
+			v.Unknown = append(v.Unknown, "a VM leaves the network in this apply. If that VM referred to this resource, OpenTofu deletes "+
+				"the network first, which fails; then move the VM in an apply of its own")
+		}
+	}
 	if req.Plan.Raw.IsNull() {
 		run.Show(ctx, req, resp, s)
 		return
@@ -116,12 +125,6 @@ func (r network) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest,
 		s.Exists = func() error {
 			_, err := readNetwork(ctx, r.session.ClientIfKnown(), s.New)
 			return namesakeError(err, "network", s.New)
-		}
-		s.Adjust = func(v *plans.Verdict, deleted string) {
-			// With create_before_destroy, which a provider is not told of, the NICs move in between.
-			if deleted != "" && v.Refusal != nil && len(v.Plans) > 1 && v.Plans[0].Refusal != nil && v.Plans[1].Refusal == nil {
-				v.Doubt()
-			}
 		}
 	} else if edit := plan.edit(state); !reflect.DeepEqual(edit, state.edit(state)) {
 		s.New, s.Update = s.Old, []plans.Step{plans.NewStep(api.OpNetworkEdit, edit, everywhere)}

@@ -116,7 +116,7 @@ func (r project) adjustDeletion(ctx context.Context, v *plans.Verdict, name stri
 	entries, _, _ := projectTrash(ctx, r.session.ClientIfKnown(), strings.ToLower(name))
 	deletion := removal{noun: "project", purges: purges}
 	if v.Refusal != nil && slices.Equal(contentKinds(v.Refusal.Why), []string{"trash"}) {
-		deletion.adjust(v, entries, false)
+		deletion.adjust(v, entries, r.session.Plans().MayDestroy())
 	} else if v.Refusal == nil && purges {
 		v.Effects = append(v.Effects, deletion.purgeEffect(entries))
 	} else if v.Refusal == nil && len(entries) > 0 {

@@ -158,19 +158,21 @@ func purge(ctx context.Context, c *client.Client, entries []api.TrashEntry) erro
 
 // adjust corrects the plan of a deletion that only the trash is in the way of. Entries hold the thing
 // now; without any, they are those that the same plan makes.
-func (r removal) adjust(v *plans.Verdict, entries []api.TrashEntry, replaces bool) {
+func (r removal) adjust(v *plans.Verdict, entries []api.TrashEntry, mayDestroy bool) {
 	switch {
 	case r.purges:
 		v.Refusal = nil
 		v.Effects = append(v.Effects, r.purgeEffect(entries))
-	case len(entries) == 0 && !replaces:
+	case mayDestroy:
 		// Nothing is lost, and to refuse would keep `tofu destroy` from removing the VMs.
 		v.Refusal = nil
 		v.Effects = append(v.Effects, api.PlanEffect{Text: fmt.Sprintf(
-			"the apply stops at this %s, since the disks of its VMs go to the trash and still hold it; to purge them, first apply purge_trash = true", r.noun)})
+			"the apply stops at this %s, since the disks of its VMs still hold it in the trash; to purge them, first apply purge_trash = true", r.noun)})
 	case len(entries) > 0:
 		explained := r.explain(&client.Error{Detail: v.Refusal.Why}, entries, true)
 		v.Refusal.Why, v.Refusal.Remedy = explained.Detail, explained.Remedy
+	default:
+		v.Refusal.Remedy = fmt.Sprintf("keep the %s until the disks of its VMs have left the trash. To purge them, first apply purge_trash = true", r.noun)
 	}
 }
 

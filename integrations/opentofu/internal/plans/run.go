@@ -11,7 +11,8 @@
 //     second. Manages tells those from the creation of a namesake.
 //   - The apply plans each creation and update again just before it, but no deletion. Once the process
 //     has sent a change, Ask answers nothing, since its steps would count twice. AskNow works then.
-//   - `tofu destroy` begins with an ordinary plan, whose errors stop it. See Verdict.Warn and IsApplied.
+//   - `tofu destroy` begins with an ordinary plan, whose errors stop it. Ask answers nothing in that one,
+//     if the Command is known. For where it is not, see Verdict.Warn and IsApplied.
 //   - Warnings with the same summary are folded into one, so each summary names its resource.
 package plans
 
@@ -65,6 +66,12 @@ type Run struct {
 	obstacle   atomic.Pointer[string]
 	isReported atomic.Bool
 
+	command Command
+	// isPrelude says that this is the ordinary plan with which a destroy begins.
+	isPrelude, hasRead atomic.Bool
+
+	deletionsBegun, deletionsEnded atomic.Int64
+
 	managed, replaced, deleted, skipped sync.Map
 }
 
@@ -80,7 +87,10 @@ func NewRun(c *client.Client) *Run { return &Run{client: c, quiet: quietTime} }
 func key(kind, name string) string { return kind + " " + strings.ToLower(name) }
 
 // NoteManaged is for Read: the thing with this full name is in the state.
-func (r *Run) NoteManaged(kind, name string) { r.managed.Store(key(kind, name), true) }
+func (r *Run) NoteManaged(kind, name string) {
+	r.hasRead.Store(true)
+	r.managed.Store(key(kind, name), true)
+}
 
 // Manages says whether this process has read the thing so far. A creation of it then replaces it.
 func (r *Run) Manages(kind, name string) bool {
@@ -98,7 +108,7 @@ func (r *Run) IsReplaced(kind, name string) bool {
 }
 
 // IsSilent says whether Ask would answer nothing, so that a plan can spare the reads for its steps.
-func (r *Run) IsSilent() bool { return r.client == nil || r.client.HasChanged() }
+func (r *Run) IsSilent() bool { return r.client == nil || r.client.HasChanged() || r.isPrelude.Load() }
 
 // Ask is for ModifyPlan. It judges the steps after all that this process has asked for before, and
 // those that are not refused count for later asks. Without steps it makes no call.

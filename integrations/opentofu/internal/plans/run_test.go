@@ -166,3 +166,41 @@ func TestAReplacementIsCheckedAgainBeforeItsDeletion(t *testing.T) {
 		t.Error("a refused creation has not stopped the deletion")
 	}
 }
+
+func TestTheCommandIsToldFromItsArguments(t *testing.T) {
+	for line, command := range map[string]Command{
+		"destroy": destroyCommand, "-chdir=a destroy -auto-approve": destroyCommand, "plan -destroy": destroyCommand,
+		"apply --destroy=true": destroyCommand, "apply destroy": otherCommand, "plan -destroy=false": otherCommand,
+		"test": unknownCommand, "-version": unknownCommand,
+	} {
+		if found := commandOf(strings.Fields(line), func(string) string { return "" }); found != command {
+			t.Errorf("%s: %d", line, found)
+		}
+	}
+	variables := map[string]string{"TF_CLI_ARGS_plan": "-no-color -destroy"}
+	if commandOf([]string{"plan"}, func(name string) string { return variables[name] }) != destroyCommand {
+		t.Error("the environment does not count")
+	}
+}
+
+func TestOnlyTheSecondPlanOfADestroyAsks(t *testing.T) {
+	_, first := start(t)
+	first.Under(destroyCommand).NoteManaged("network", "back")
+	_, second := start(t)
+	second.Under(destroyCommand).NoteDeletion()
+	if first.NoteDeletion(); !first.IsSilent() || second.IsSilent() {
+		t.Error(first.IsSilent(), second.IsSilent())
+	}
+}
+
+func TestARefusedChangeIsRepeatedOnceForEachDeletion(t *testing.T) {
+	_, run := start(t)
+	end, mayRepeat := run.Deleting(), run.Attempt(t.Context())
+	if mayRepeat("vm.invalid") {
+		t.Error("no deletion lifts this")
+	}
+	go end()
+	if !mayRepeat("project.quota") || run.Attempt(t.Context())("project.quota") {
+		t.Error("the deletion has not counted once")
+	}
+}

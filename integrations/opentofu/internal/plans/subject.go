@@ -16,6 +16,9 @@ import (
 
 const replacementKey = "replacement"
 
+// LeftNetwork is the kind under which a VM that stays notes the full name of a network that it leaves.
+const LeftNetwork = "left network"
+
 // Subject describes a resource that its full name identifies, and whose replacement is a deletion and a creation.
 type Subject struct {
 	Kind string
@@ -38,6 +41,9 @@ type Subject struct {
 func (r *Run) Show(ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse, s Subject) {
 	if !req.State.Raw.IsNull() { // A deletion that has failed leaves the key in the state.
 		resp.Diagnostics.Append(resp.Private.SetKey(ctx, replacementKey, nil)...)
+	}
+	if req.Plan.Raw.IsNull() {
+		r.NoteDeletion()
 	}
 	if r.IsSilent() || resp.Diagnostics.HasError() {
 		return

@@ -83,7 +83,7 @@ func decided(err error) error {
 
 func (r *schedule) showPlan(ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse) {
 	run, c := r.session.Plans(), r.session.ClientIfKnown()
-	if run.IsSilent() {
+	if run.IsSilent() && !req.Plan.Raw.IsNull() {
 		return
 	}
 	var state, config, plan scheduleModel
@@ -146,7 +146,7 @@ func differ(pairs ...attr.Value) bool {
 
 func (r *protection) showPlan(ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse, state, plan protectionModel) {
 	run, c := r.session.Plans(), r.session.ClientIfKnown()
-	if run.IsSilent() {
+	if run.IsSilent() && !req.Plan.Raw.IsNull() {
 		return
 	}
 	s := plans.Subject{Kind: protectionKind, Old: state.String(), IsUnknown: hasUnknown(req)}

@@ -33,6 +33,8 @@ type change struct {
 	steps                  []step
 	// edit is the one request for all settings, which may refer to new disks and NICs.
 	edit object
+	// leftNetworks are those of the NICs that it removes, by their full names.
+	leftNetworks []string
 }
 
 // queueTask adds a task that runs only if nobody else has changed the VM since the last step.
@@ -258,8 +260,18 @@ func (c *change) removeNICs(unlisted []object) {
 			queueCall(c, api.OpVmEdit, api.VmEditParams{VM: c.id, Publish: []api.PublishedPort{}})
 			c.edit["publish"] = valueOf(editable, c.plan, "publish")
 		}
+		c.leftNetworks = append(c.leftNetworks, c.networkOf(mac))
 		queueTask(c, api.OpVmNicRemove, api.VmNicRemoveParams{VM: c.id, NIC: mac})
 	}
+}
+
+func (c *change) networkOf(mac string) string {
+	for _, nic := range c.view.Nics {
+		if name := valueOr(nic.Network, ""); nic.MAC == mac {
+			return spelling.ProjectOf(name) + "_" + spelling.Short(name)
+		}
+	}
+	return ""
 }
 
 func (c *change) changeNICs(pairs []object) {

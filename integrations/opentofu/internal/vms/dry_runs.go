@@ -130,6 +130,18 @@ func openValues(config object, isNew bool) []string {
 	})
 }
 
+// openForUpdate is openValues for a VM that stays. Which VMs it names matters to the other steps only
+// if it leaves its project, or needs room beside them.
+func openForUpdate(config, plan, state object, refusal *api.PlanRefusal) []string {
+	if refusal == nil {
+		return nil
+	}
+	mayMatter := !equal(plan["project"], state["project"]) || refusal.Code == "vm.capacity"
+	return slices.DeleteFunc(openValues(config, false), func(name string) bool {
+		return !mayMatter && (slices.Contains(relations, name) || (name == "firewall" && !isUnknown(config[name])))
+	})
+}
+
 // doubted leaves a refusal to the apply, which asks again before its first step.
 func doubted(verdict plans.Verdict, open []string) plans.Verdict {
 	verdict.Unknown = append(verdict.Unknown, "only the apply knows "+strings.Join(open, ", ")+

@@ -26,6 +26,9 @@ func atSite(site string) *elsewhere {
 
 func inProject(project string) *elsewhere {
 	where := fmt.Sprintf("the VM is in the project %s, which this token may not use", project)
+	if project == "" {
+		where = "the VM has been moved to a project that this token may not see"
+	}
 	return &elsewhere{where, "to change or destroy it, use a token of that project, or have the VM moved back" + orForget}
 }
 

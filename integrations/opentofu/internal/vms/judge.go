@@ -76,18 +76,17 @@ func (j *judge) ask(ctx context.Context, steps []plans.Step, err error) plans.Ve
 func (j *judge) isClaimed(state object) bool {
 	id := as[string](state["id"])
 	if j.run.NoteManaged(plannedID, id); j.run.IsReplaced(readID, id) {
-		j.refuseSharedName(shortName(state))
+		j.found.AddError("Cannot create VM "+shortName(state), "Another resource has a VM of that name, which may still exist when the apply creates this one."+
+			"\n\nWhat to do: "+movedRemedy+". Otherwise choose another name, or free this one in an apply of its own.")
 		return true
 	}
 	return false
 }
 
-func (j *judge) refuseSharedName(name string) {
-	j.found.AddError("Cannot create VM "+name, "Another resource has a VM of that name, which may still exist when the apply creates this one.\n\n"+
-		"What to do: if the resource only has a new address, add a `moved` block. Otherwise choose another name, or free this one in an apply of its own.")
-}
+const movedRemedy = "if the resource only has a new address, add a `moved` block, which keeps the VM"
 
 func (j *judge) destruction(ctx context.Context, state object) {
+	j.run.NoteDeletion()
 	j.run.NoteManaged(destroyedID, as[string](state["id"]))
 	r, err := j.locate(ctx, state, memo{})
 	t := takingAll("destroy", state, r.view, state["discard_disks"])
@@ -147,6 +146,9 @@ func (j *judge) askForUpdate(ctx context.Context, found *diag.Diagnostics, plan,
 			return
 		} else if err == nil {
 			steps = c.dryRuns()
+			for _, network := range c.leftNetworks {
+				j.run.NoteManaged(plans.LeftNetwork, network)
+			}
 		}
 	}
 	verdict := j.ask(ctx, steps, err)
@@ -159,7 +161,7 @@ func (j *judge) askForUpdate(ctx context.Context, found *diag.Diagnostics, plan,
 		}
 	}
 	verdict = settled(verdict, r)
-	if open := openValues(j.config, false); len(open) > 0 && verdict.Refusal != nil {
+	if open := openForUpdate(j.config, plan, state, verdict.Refusal); len(open) > 0 {
 		verdict = doubted(verdict, open)
 	}
 	if plan["state"] == stopped { // The plan shows that.
@@ -208,7 +210,7 @@ func (j *judge) creation(ctx context.Context, plan object, earlier succession) s
 	var err error
 	if earlier.ID != "" {
 		old, err = j.locate(ctx, object{"id": earlier.ID}, memo{})
-	} else if other := j.managedNamesake(ctx, plan); other != nil && !j.run.Manages(plannedID, other.ID) {
+	} else if other := j.managedNamesake(ctx, plan); other != nil && j.run.IsForeign(ctx, plannedID, other.ID) {
 		j.run.Replaces(readID, other.ID)
 		old.id, old.view, isTainted = other.ID, *other, true
 		err = old.checkReachable()
@@ -224,8 +226,8 @@ func (j *judge) creation(ctx context.Context, plan object, earlier succession) s
 	}
 	verdict := j.ask(ctx, steps, err)
 	if other := j.managedNamesake(ctx, plan); other != nil && j.run.Manages(destroyedID, other.ID) {
-		j.refuseSharedName(shortName(plan))
-		return next
+		j.found.AddWarning("VM "+other.Name+" is destroyed and created anew",
+			"It takes the name of another resource's VM, but none of its data.\n\nWhat to do: "+movedRemedy+".")
 	}
 	if open := openValues(j.config, true); len(open) > 0 && verdict.Refusal != nil {
 		verdict = doubted(verdict, open)

@@ -167,6 +167,7 @@ func TestUnknownValuesLeaveOnlyAnUpdateToTheApply(t *testing.T) {
 	b.planOf = refusingAll
 	expect(t, b.update(t, object{"cpus": int64(9), "max_cpus": unknown}), "only the apply knows max_cpus", "!Error")
 	expect(t, b.update(t, object{"cpus": int64(9), "description": unknown}), "Error: Cannot change VM db")
+	expect(t, b.update(t, object{"cpus": int64(9), "after": []any{unknown}, "firewall": object{"rules": []any{unknown}}}), "Error: Cannot change VM db")
 	expect(t, b.replace(t, object{"image": "other", "nic": unknown}), "Error: Cannot replace VM db", "-target")
 }
 
@@ -210,6 +211,8 @@ func TestAVMOfAnotherSiteIsNeitherChangedNorCreatedAgain(t *testing.T) {
 	expect(t, b.update(t, object{"cpus": int64(2)}), "Error", "site dr runs the VM", "switch it back")
 	expect(t, b.replace(t, object{"image": "other"}), "Error", "switch it back")
 	expect(t, b.said(nil, func(j *judge) { j.destruction(t.Context(), b.state) }), "Error", "tofu state rm")
+	b.missing = object{"kind": "project"}
+	expect(t, b.update(t, object{"cpus": int64(2)}), "Error", "moved to a project that this token may not see")
 	b.planOf = func(api.Step) object {
 		return object{"effects": []any{object{"kind": "namesake", "text": "db loses its name"}}}
 	}
@@ -230,7 +233,7 @@ func TestACreationTellsItsTaintedVMFromThatOfAnotherResource(t *testing.T) {
 	}
 	expect(t, inOneRun(create), "replace VM db", "disk data", "!Error")
 	expect(t, inOneRun(create, destroy), "Error", "`moved`")
-	expect(t, inOneRun(destroy, create), "Error", "`moved`")
+	expect(t, inOneRun(destroy, create), "Warning: VM db is destroyed and created anew", "`moved`", "disk data", "!Error")
 	b.vm["protect"] = true
 	expect(t, inOneRun(create), "Error", "The VM is protected", "tofu untaint")
 }

@@ -102,8 +102,11 @@ func (v vmResource) Create(ctx context.Context, req resource.CreateRequest, resp
 	}
 	plan = resolvedOrigins(plan)
 	err := r.checkNoCopy(ctx, plan)
-	if err == nil {
+	for isDue := err == nil; isDue; {
+		mayRepeat := v.session.Plans().Attempt(ctx)
 		err = r.create(ctx, plan)
+		failure, _ := errors.AsType[*client.Error](err)
+		isDue = failure != nil && r.id == "" && mayRepeat(failure.Code)
 	}
 	if err == nil {
 		err = r.complete(ctx, plan)
@@ -249,6 +252,7 @@ func (v vmResource) Delete(ctx context.Context, req resource.DeleteRequest, resp
 	if resp.Diagnostics.HasError() {
 		return
 	}
+	defer v.session.Plans().Deleting()()
 	next := loadSuccession(ctx, req.Private)
 	resp.Diagnostics.Append(succession{}.save(ctx, resp.Private)...) // It would stay in the state after an error.
 	exists, err := r.locate(ctx, state)

@@ -156,17 +156,21 @@ func (j *judge) admitsChange(ctx context.Context, c *change, isRebuilt bool) boo
 		return false
 	}
 	steps := c.dryRuns()
-	if len(steps) == 0 || (len(steps) == 1 && !c.mayRestart()) {
+	if len(steps) == 0 || (len(steps) == 1 && !c.mayRestart() && !j.run.IsDeleting()) {
 		return true // The node's own refusal leaves nothing half done.
 	}
-	verdict := j.run.AskNow(ctx, steps...)
-	if restart := c.restartAfter(verdict); restart != nil {
-		verdict = j.run.AskNow(ctx, append(steps, restart...)...)
+	for {
+		mayRepeat, verdict := j.run.Attempt(ctx), j.run.AskNow(ctx, steps...)
+		if restart := c.restartAfter(verdict); restart != nil {
+			verdict = j.run.AskNow(ctx, slices.Concat(steps, restart)...)
+		}
+		if !verdict.IsAnswered() {
+			return allowsSizes(c, j.found)
+		}
+		if verdict = settled(verdict, c.remote); verdict.Refusal == nil || !mayRepeat(verdict.Refusal.Code) {
+			return !verdict.Refuse(j.found, t.action())
+		}
 	}
-	if !verdict.IsAnswered() {
-		return allowsSizes(c, j.found)
-	}
-	return !settled(verdict, c.remote).Refuse(j.found, t.action())
 }
 
 // allowsSizes stands in for a node of release 290191266, which would refuse a smaller disk only after
