@@ -328,6 +328,15 @@ def test_a_vm_of_another_project_is_not_taken_for_deleted(cluster, tofu):
     tofu.destroy()
 
 
+def test_a_new_resource_takes_the_name_of_a_vm_that_the_same_apply_destroys(cluster, tofu):
+    tofu.apply(vm("reused"))
+    before = show(cluster, "reused")["id"]
+    said = tofu.apply(vm("reused").replace('"novacron_vm" "reused"', '"novacron_vm" "heir"'))
+    assert "VM reused is destroyed and created anew" in said
+    assert show(cluster, "reused")["id"] != before
+    tofu.destroy()
+
+
 def test_values_may_be_unknown_until_the_apply(cluster, tofu):
     def late(networks, size):
         given = block(
