@@ -46,7 +46,9 @@ def follow_renames(
 
     def note_arrival(before: Vm | None, after: Vm | None) -> None:
         # It may bring names from before a rename, or have a name that other VMs are waiting for.
-        if before is None and inventory.related:
+        # The end of a migration replaces its record once more, with the source's ids.
+        is_rebound = before and after and before.related_ids != after.related_ids
+        if (before is None or is_rebound) and inventory.related:
             controller.enqueue_all()
 
     controller = Controller(

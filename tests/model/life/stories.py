@@ -222,6 +222,17 @@ def last_of_each(operator: Operator) -> None:
         backup_steps.delete_backup(operator, backup)
 
 
+def awaited_name(operator: Operator) -> None:
+    """An affinity names no VM until its VM migrates to a site that has one of that name."""
+    _, dr, third = operator.model.sites
+    vm = vm_steps.create(operator, dr, "shop_relay", "node-d", OWN)
+    other = vm_steps.create(operator, dr, "shop_front", "node-d", OWN)
+    setting_steps.relate(operator, vm, "away_from", other)
+    vm_steps.move_to_project(operator, vm, "relay")
+    vm_steps.create(operator, third, "front", "node-e", OWN)
+    site_steps.migrate_to_site(operator, vm, third, "node-e")
+
+
 def dropped_port(operator: Operator) -> None:
     main, _, third = operator.model.sites
     vm = vm_steps.create(operator, third, "proxy", "node-e", OWN)
@@ -299,6 +310,7 @@ STORIES = {
         advised_restart,
         restored_records,
         last_of_each,
+        awaited_name,
         dropped_port,
         settings_abroad,
         outranked_heir,
