@@ -11,6 +11,7 @@ OTHER_VARIABLES = frozenset(
     {"NOVACRON_ARGS", "NOVACRON_CONFIG", "NOVACRON_CONTEXT", "NOVACRON_PROJECT"}
     # The OpenTofu provider reads these.
     | {"NOVACRON_CA_FILE", "NOVACRON_ENDPOINTS", "NOVACRON_TOKEN", "NOVACRON_TOKEN_FILE"}
+    | {"NOVACRON_KEEP_DATA_DISKS"}
     | {cluster_size.VARIABLE, timeouts.VARIABLE}
 )
 """Valid variables that set no key. systemd passes NOVACRON_ARGS from its environment file."""
