@@ -253,7 +253,7 @@ async def test_a_vm_leaves_without_a_copy_and_returns_to_its_pools(way, tmp_path
         await collections.update(SCHEDULES, "nightly", lambda old: nightly)
         plan = await done(main, "sites/dr/switch", all=True, dry_run=True)
         assert states(plan) == {id: "skipped"}
-        assert "no backups by schedule nightly" in plan["notes"][0]
+        assert "loses its backups by schedule nightly" in plan["notes"][0]
         migration = await main.call("POST", "vms/files/site-migration/plan", site="dr")
         assert migration["warning"] == plan["notes"][0]
         assert plan["notes"][0] in str(await move(main, dr))
