@@ -31,6 +31,7 @@ MODULES: Final = (
     "novacron.orchestration.nodes.name_records",
     "novacron.orchestration.nodes.vm_catalog.records",
     "novacron.orchestration.nodes.vm_history.lines",
+    "novacron.orchestration.nodes.vm_history.turns",
     "novacron.orchestration.scheduler.balancing.records",
     "novacron.orchestration.sites.copies.records",
     "novacron.orchestration.sites.protection.records",

@@ -34,7 +34,7 @@ def audited(node: Node) -> list[tuple[str, bool]]:
 
 def test_every_operation_with_a_dry_run_declares_it() -> None:
     for row in OPERATIONS:
-        is_plan = row.path.endswith("/plan") or row.path.startswith("/plans/")
+        is_plan = row.path.endswith("/plan") or row.path.split("/")[1] == "plans"
         assert (row.dry_run == "always") == is_plan, row.name
         on_request = "dry_run" in row.request_record().model_fields and not is_plan
         assert (row.dry_run == "on request") == on_request, row.name

@@ -31,7 +31,7 @@ async def test_an_ended_copy_selects_its_vm_only_if_it_is_the_newest(copies, sel
     held = {copy.key: copy for copy in copies}
     cluster = AsyncMock(view=lambda collection: held if collection is COPIES else {})
     chooser = CopyChooser(
-        SimpleNamespace(inventory=SimpleNamespace(vms={})),
+        SimpleNamespace(inventory=SimpleNamespace(vms={}, past_names={})),
         SimpleNamespace(cluster=cluster, all=dict, of={}.get),
         SimpleNamespace(pairings=list),
         SimpleNamespace(labels=AsyncMock(return_value={})),
