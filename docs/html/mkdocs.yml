@@ -53,6 +53,7 @@ nav:
       - guide/hardware.md
       - guide/growing.md
       - guide/large-vms.md
+      - guide/guest-speed.md
       - guide/importing.md
       - guide/apply.md
       - guide/opentofu.md
