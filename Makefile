@@ -13,7 +13,7 @@ JOBS ?= $(shell echo $$(($$(nproc) * 2)))
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
-NATIVE := $(wildcard native/*.py native/include/* native/src/*/* native/launcher/* native/loopback_guard/*)
+NATIVE := $(wildcard native/*.py native/include/* native/src/*/* native/launcher/* native/loads/* native/loopback_guard/*)
 WEB := novacron/api/web
 C_FILES = $(shell find native bench guest tests -name '*.[ch]' ! -name _nc.c ! -path '*/build/*')
 PY_DIRS := novacron native tests bench guest docs setup.py
@@ -222,7 +222,7 @@ repository: ## Build the packages for Debian 12 and 13 into a signed apt reposit
 
 clean: ## Remove .venv and everything that was built.
 	@rm -rf $(VENV) .guest .lab build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
-	@rm -rf $(WEB)/page/vendor $(WEB)/manual novacron/_native/*.so novacron/vm/novacron-launcher novacron/vm/*.so native/_nc.c native/*.o native/tests/build native/fuzz/build
+	@rm -rf $(WEB)/page/vendor $(WEB)/manual novacron/_native/*.so novacron/vm/novacron-launcher novacron/vm/novacron-loads novacron/vm/*.so native/_nc.c native/*.o native/tests/build native/fuzz/build
 	@find novacron native tests bench guest docs -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # A system upgrade can remove the environment's interpreter. In that case, recreate the environment

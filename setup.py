@@ -14,6 +14,7 @@ from setuptools.command.build_py import build_py
 from setuptools.errors import SetupError
 
 LAUNCHER = "novacron/vm/novacron-launcher"
+LOADS = "novacron/vm/novacron-loads"
 # The second dot keeps Python from taking it for an extension module.
 LOOPBACK_GUARD = "novacron/vm/novacron-loopback-guard.1.so"
 WEB = Path("novacron/api/web")
@@ -57,17 +58,23 @@ class BuildWithLibraries(build_py):
 
 
 class BuildNative(build_ext):
-    """Also compiles the program that starts virtual machines, into the package beside its client."""
+    """Also compiles the programs that start VMs and measure their hosts, into the package."""
 
     def run(self) -> None:
         super().run()
+        self._build_program("native/launcher", LAUNCHER)
+        # As guest/build.py optimises the guest's copy, whatever Python was built with.
+        self._build_program("native/loads", LOADS, "-O2")
+        self._build_loopback_guard()
+
+    def _build_program(self, sources: str, name: str, *flags: str) -> None:
         objects = self.compiler.compile(
-            sorted(glob("native/launcher/*.c")),
+            sorted(glob(f"{sources}/*.c")),
             output_dir=self.build_temp,
-            depends=glob("native/launcher/*.h"),
-            extra_postargs=["-std=gnu2x", "-Wall", "-Wextra", "-Werror", "-fPIE"],
+            depends=glob(f"{sources}/*.h"),
+            extra_postargs=["-std=gnu2x", "-Wall", "-Wextra", "-Werror", "-fPIE", *flags],
         )
-        program = LAUNCHER if self.inplace else os.path.join(self.build_lib, LAUNCHER)
+        program = name if self.inplace else os.path.join(self.build_lib, name)
         os.makedirs(os.path.dirname(program), exist_ok=True)
         # Beside it first: one that runs cannot be written to, and goes on with the file it has.
         self.compiler.link_executable(
@@ -76,7 +83,6 @@ class BuildNative(build_ext):
             extra_postargs=["-pie", "-pthread", "-s", "-Wl,-z,now", "-Wl,-z,relro"],
         )
         os.replace(program + ".new", program)
-        self._build_loopback_guard()
 
     def _build_loopback_guard(self) -> None:
         objects = self.compiler.compile(

@@ -24,6 +24,8 @@ from guest.archive import Archive
 SOURCES = Path(__file__).resolve().parent
 CHECKOUT = SOURCES.parent
 BUILD_DIR = CHECKOUT / ".guest"
+LOADS = CHECKOUT / "native/loads"
+"""The sources of the program that the guest has in common with its host."""
 
 READY = "NovaCron guest ready"
 """The line that the guest prints on its console once init is ready."""
@@ -102,9 +104,9 @@ def build(report: Callable[[str], None], folder: Path | None = None) -> tuple[Pa
 def _hash_sources() -> str:
     digest = hashlib.sha256()
     sources = [SOURCES / "archive.py", SOURCES / "build.py", *sorted(SOURCES.glob("*.[ch]"))]
-    for path in sources + sorted((SOURCES / "root").rglob("*")):
+    for path in [*sources, *sorted(LOADS.glob("*.[ch]")), *sorted((SOURCES / "root").rglob("*"))]:
         if path.is_file():
-            digest.update(f"{path.relative_to(SOURCES)} {path.stat().st_mode}\n".encode())
+            digest.update(f"{path.relative_to(CHECKOUT)} {path.stat().st_mode}\n".encode())
             digest.update(path.read_bytes())
     return digest.hexdigest()
 
@@ -234,6 +236,7 @@ def _build_initrd(packages: Path) -> bytes:
     for name in ("probe", "writer"):
         program = compile_static(*sorted(SOURCES.glob(f"{name}*.c")))
         archive.add_file(f"opt/{name}", program, executable=True)
+    archive.add_file("opt/loads", compile_static(*sorted(LOADS.glob("*.c"))), executable=True)
     return archive.finish()
 
 

@@ -4,7 +4,7 @@
  * - facts: print the CPUs, memory and firmware as JSON.
  * - clock: print the monotonic clock and the time of day, in milliseconds.
  * - disk, journal: see probe_disk.c.
- * - reflect, frames, echo, connect: see probe_network.c.
+ * - reflect, frames, echo, connect, link: see probe_network.c.
  */
 #define _GNU_SOURCE
 #include "probe.h"
@@ -139,7 +139,7 @@ static const struct command {
 } commands[] = {
     {"facts", 0, run_facts},     {"clock", 0, run_clock},     {"disk", 5, run_disk},
     {"journal", 4, run_journal}, {"reflect", 2, run_reflect}, {"frames", 5, run_frames},
-    {"echo", 1, run_echo},       {"connect", 3, run_connect},
+    {"echo", 1, run_echo},       {"connect", 3, run_connect}, {"link", 1, run_link},
 };
 
 int main(int count, char **arguments)

@@ -24,5 +24,6 @@ int run_reflect(char **arguments);
 int run_frames(char **arguments);
 int run_echo(char **arguments);
 int run_connect(char **arguments);
+int run_link(char **arguments);
 
 #endif

@@ -8,6 +8,7 @@
  * - echo MAC: return the data of TCP connections, in the background.
  * - connect MAC PEER_MAC SECONDS: keep one connection busy, in the background. CONNECTION_STATUS
  *   has "open|broken|corrupt EXCHANGES".
+ * - link MAC: give the NIC its link-local address, and print its name.
  */
 #define _GNU_SOURCE
 #include "probe.h"
@@ -321,6 +322,13 @@ static struct nic open_link_local(const char *mac)
     set_ipv6(&nic, "accept_dad", "0");
     set_ipv6(&nic, "disable_ipv6", "0");
     return nic;
+}
+
+int run_link(char **arguments)
+{
+    struct nic nic = open_link_local(arguments[0]);
+
+    return puts(nic.name) < 0;
 }
 
 int run_echo(char **arguments)

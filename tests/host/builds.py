@@ -183,7 +183,8 @@ def package(suite: str) -> Path:
 def guest_package() -> Path:
     """The package novacron-test-guest, which serves every Debian release."""
     script = CHECKOUT / "configs/debian/build-test-guest"
-    sources = (path for path in sorted(files()) if path.parts[0] == "guest")
+    folders = ("guest", "native/loads")
+    sources = (path for path in sorted(files()) if any(map(path.is_relative_to, folders)))
     inputs = b"".join(bytes(path) + (CHECKOUT / path).read_bytes() for path in sources)
     digest = hashlib.sha256(script.read_bytes() + inputs).hexdigest()
     [found] = cached("package-test-guest", digest, lambda into: run(script, into)).iterdir()

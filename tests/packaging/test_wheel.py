@@ -46,6 +46,7 @@ def test_every_tracked_file_of_the_package_is_in_the_wheel(wheel: Path) -> None:
     assert any(name.startswith("novacron/_native/_nc.") for name in packed)
     assert "novacron/vm/novacron-launcher" in packed
     assert "novacron/vm/novacron-loopback-guard.1.so" in packed
+    assert "novacron/vm/novacron-loads" in packed
     assert not [name for name in packed if name.split("/")[0] in {"tests", "bench", "native"}]
 
 

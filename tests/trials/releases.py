@@ -13,7 +13,7 @@ from tests.prerequisites import unavailable
 
 _EXTENSION_SOURCES = (
     "native",
-    *(f":!native/{other}" for other in ("launcher", "loopback_guard", "tests", "fuzz")),
+    *(f":!native/{other}" for other in ("launcher", "loads", "loopback_guard", "tests", "fuzz")),
 )
 _UNTAGGED = "if found is None:"
 _SPARING = (
