@@ -30,6 +30,7 @@ OFFERED = {
     *("vmgenid", "uuid", "restart", "autostart", "after", "ready", "near", "away_from", "where"),
     *("network_bps", "on_node_loss", "replicate_seconds", "on_host_shutdown", "protect", "tags"),
     *("description", "balancing", "max_cpus", "max_memory_bytes"),
+    *("numa", "cpu_shares"),
 }
 WRITTEN_BY_HAND = {
     **{name: name for name in ("name", "image", "kernel", "initrd", "pool", "ssh_keys")},

@@ -47,3 +47,5 @@ class OtherSettings(TypedDict):
     tpm: NotRequired[bool]
     vmgenid: NotRequired[bool]
     uuid: NotRequired[str]
+    numa: NotRequired[Literal["auto", "off"]]
+    cpu_shares: NotRequired[int]

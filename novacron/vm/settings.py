@@ -17,6 +17,7 @@ from novacron.vm.versions import (
     FIRST_SPEC_VERSION,
     GROWTH_SPEC_VERSION,
     IDENTITY_SPEC_VERSION,
+    SPEED_SPEC_VERSION,
     Since,
 )
 
@@ -44,6 +45,8 @@ ABSENT_UUIDS: Final = (
 MAX_CPUS: Final = 255  # More would need x2APIC and an IOMMU.
 MAX_PCI_DEVICES: Final = 8
 MAX_NIC_QUEUES: Final = 255  # one for each vCPU; a tap can have 256
+DEFAULT_CPU_SHARES: Final = 100
+MAX_CPU_SHARES: Final = 10000  # Both are those of the kernel's cpu.weight.
 MANAGED_BY_VERSION: Final = 6  # the spec version of ``Vm.managed_by``
 
 DiskBus = Literal["virtio", "sata", "scsi"]
@@ -485,6 +488,37 @@ class PolicySettings:
             ),
         ),
     ] = "allow"
+    numa: Annotated[
+        Literal["auto", "off"],
+        Since(SPEED_SPEC_VERSION, "--numa off"),
+        Setting(
+            "auto: if the VM fits into one NUMA node of its host, it prefers that node for memory "
+            "and vCPUs. Its memory follows a change at the next start or migration.",
+            Option(
+                "--numa",
+                "auto: prefer one NUMA node of the host, if the VM fits into one (default for a new "
+                "VM: auto)",
+                "placement",
+            ),
+            listed=False,
+        ),
+    ] = "auto"
+    cpu_shares: Annotated[
+        int,
+        Since(SPEED_SPEC_VERSION, "--cpu-shares"),
+        Setting(
+            "The VM's weight against other VMs when they compete for the CPUs of their host.",
+            Option(
+                "--cpu-shares",
+                "weight against other VMs on a busy host, from 1 to 10000 (default for a new VM: 100)",
+                "placement",
+                "N",
+            ),
+            listed=False,
+            ge=1,
+            le=MAX_CPU_SHARES,
+        ),
+    ] = DEFAULT_CPU_SHARES
     on_node_loss: Annotated[
         Literal["restart", "wait"],
         Setting(

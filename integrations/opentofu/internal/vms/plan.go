@@ -277,7 +277,7 @@ func policyDefaults(config, state object) object {
 // calm are the attributes whose change never stops a guest.
 var calm = []string{
 	"pool", "tags", "description", "protect", "restart", "autostart", "after", "ready", "near", "away_from", "where",
-	"network_rate", "balancing", "on_node_loss", "replicate", "on_host_shutdown", "firewall", "timeouts",
+	"network_rate", "balancing", "numa", "cpu_shares", "on_node_loss", "replicate", "on_host_shutdown", "firewall", "timeouts",
 }
 
 // planRuntime makes unknown what the update may change, and no more: others depend on the addresses.
