@@ -31,6 +31,7 @@ OFFERED = {
     *("network_bps", "on_node_loss", "replicate_seconds", "on_host_shutdown", "protect", "tags"),
     *("description", "balancing", "max_cpus", "max_memory_bytes"),
     *("numa", "cpu_shares"),
+    *("disk_cache", "nic_ring"),
 }
 WRITTEN_BY_HAND = {
     **{name: name for name in ("name", "image", "kernel", "initrd", "pool", "ssh_keys")},
@@ -63,6 +64,7 @@ _KINDS = {
 _KEPT = {
     "cpu_model": "auto",
     "vmgenid": "on, once all nodes and paired sites support it",
+    "disk_cache": "auto, once all nodes and paired sites support it",
     "display": "vnc with an ISO or for Windows, otherwise none",
     "firmware": "bios, or uefi with Secure Boot or for Windows",
     "chipset": "i440fx, or q35 if another setting needs it",

@@ -172,6 +172,8 @@ class NicView(TypedDict):
     model: NotRequired[Annotated[Literal["virtio", "e1000e"], Default("virtio")]]
     """The device that the guest sees."""
     queues: NotRequired[Annotated[int, "The number of virtio queue pairs.", Default(1)]]
+    receive_ring: NotRequired[int | None]
+    """The entries of each receive queue; null unless the model is virtio."""
     anti_spoofing: NotRequired[bool]
     """Whether frames from other MAC and IP addresses are dropped."""
     limit_bits_per_second: NotRequired[Annotated[int, "Rate limit in each direction; 0: no limit."]]

@@ -39,6 +39,7 @@ from novacron.vm.qemu import (
     allowances,
     command_line,
     error_log,
+    later_aio,
     launch_attempts,
     loopback_guard,
     ram,
@@ -61,6 +62,7 @@ from novacron.vm.qemu.processes import Process, Processes
 from novacron.vm.qemu.ram_padding import incoming_is_padded
 from novacron.vm.qemu.run_directory import HARDWARE_FILE, START_MARKER, prepare_run_directory
 from novacron.vm.spec import Disk, Hardware, Image, Nic, Vm
+from novacron.vm.storage.direct_support import why_not_direct
 from novacron.vm.storage.driver import BackingFile
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -286,12 +288,14 @@ class Hypervisor:
             # Nor can it open private RAM.
             with contextlib.suppress(VmError):
                 await self._launcher.ensure()
-        direct = bound or (self._launcher.is_service and self._lets_vms_swap)
+        needs_direct = bound or (self._launcher.is_service and self._lets_vms_swap)
+        direct = needs_direct or vm.disk_cache != "cached"
         io, cover = DiskIo(), False
         if guard is not None and self.watchdog.path:
             cover = (await self.watchdog.reconcile()).seconds > 0
         else:
             io = await self._aio.choose(qemu, registry.writable_disks(vm), direct=direct)
+            io = io._replace(caches_images=not needs_direct)
         images, disks = await self.pool_access.files_to_open(vm, sandbox.read_only)
         context = context._replace(held_layers=await self.pool_access.held_layers(vm))
         descriptors: list[int] = []
@@ -337,6 +341,9 @@ class Hypervisor:
         if confining:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(run_records.mark_confined, directory, process)
+        if direct and not bound:
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(later_aio.save, directory, process, {})
         return self.adopt(vm, process)
 
     @property
@@ -420,12 +427,21 @@ class Hypervisor:
         await self._save_hardware(guest.id, hardware)
         guest.set_size(hardware)
 
-    async def blockdev(self, vm: Vm, disk: Disk, io: DiskIo) -> dict[str, Any]:
+    async def blockdev(self, vm: Vm, disk: Disk, guest: Guest) -> dict[str, Any]:
         """Prepare a writable *disk* of *vm*, and return its ``blockdev-add`` arguments."""
         await driver_for(self._pools, disk.pool).prepare_writing(disk.file)
+        running = await self.hardware(vm)
+        if all(one.pool != disk.pool for one in running.disks if one.kind == "disk"):
+            await self._aio.choose_later(await self.qemu(), guest, disk)
+        vm, io = vm.model_copy(update={"disk_cache": running.disk_cache}), await guest.disk_io()
         node = registry.drive_of(disk).qemu_blockdev_arguments(vm, self._pools, io)
         assert node is not None
-        if io.is_direct and self._pools.get(disk.pool).is_shared_directory:
+        pool = self._pools.get(disk.pool)
+        if (
+            io.is_direct
+            and pool.is_shared_directory
+            and not await why_not_direct(self._pools, pool)
+        ):
             node["cache"] = {"direct": True}  # This QEMU can get its fail-over back by an edit.
         return node
 

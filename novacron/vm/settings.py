@@ -47,9 +47,12 @@ MAX_PCI_DEVICES: Final = 8
 MAX_NIC_QUEUES: Final = 255  # one for each vCPU; a tap can have 256
 DEFAULT_CPU_SHARES: Final = 100
 MAX_CPU_SHARES: Final = 10000  # Both are those of the kernel's cpu.weight.
+QEMU_NIC_RING: Final = 256  # its default
+NIC_RINGS: Final = (QEMU_NIC_RING, 512, 1024)
 MANAGED_BY_VERSION: Final = 6  # the spec version of ``Vm.managed_by``
 
 DiskBus = Literal["virtio", "sata", "scsi"]
+DiskCache = Literal["auto", "direct", "cached"]
 NicModel = Literal["virtio", "e1000e"]
 Group = Literal["hardware", "placement", "policy"]
 
@@ -259,6 +262,40 @@ class HardwareSettings:
             le=MAX_NIC_QUEUES,
         ),
     ] = 0
+    nic_ring: Annotated[
+        int,
+        # Only requests need that version: each NIC has its ring in its own record.
+        Since(SPEED_SPEC_VERSION, when=lambda vm: False),
+        Setting(
+            "Entries in the receive ring of each virtio NIC: 256, 512 or 1024. 0: a NIC keeps its "
+            "ring, and a new one gets 1024 once all nodes and paired sites support it.",
+            Option(
+                "--nic-ring",
+                "receive ring of each virtio NIC: 256, 512 or 1024 (0: a NIC keeps its ring, and a "
+                "new one gets 1024)",
+                "hardware",
+                "N",
+            ),
+            listed=False,
+            ge=0,
+            le=NIC_RINGS[-1],
+        ),
+    ] = 0
+    disk_cache: Annotated[
+        DiskCache,
+        Since(SPEED_SPEC_VERSION, "--disk-cache auto or direct"),
+        Setting(
+            "Whether disks bypass the host's page cache. auto: in the pools where that is faster. "
+            "direct: in every pool. cached: only if fail-over or memory overcommit needs it.",
+            Option(
+                "--disk-cache",
+                "direct: disks bypass the host's page cache; auto: where that is faster (default for "
+                "a new VM: auto, once all nodes and paired sites support it)",
+                "hardware",
+            ),
+            listed=False,
+        ),
+    ] = "cached"
     boot_order: Annotated[
         tuple[str, ...],
         Since(4, "a boot order"),

@@ -21,6 +21,7 @@ from novacron.vm.versions import (
     PROJECTS_SPEC_VERSION,
     REBUILD_SPEC_VERSION,
     SPEC_VERSION,
+    SPEED_SPEC_VERSION,
     Since,
     required_version,
 )
@@ -201,6 +202,10 @@ class Nic(Stored):
     model: Annotated[NicModel, Since(4, "an e1000e NIC")] = "virtio"
     trunk: Annotated[tuple[tuple[int, int], ...], Since(6, "a VLAN trunk")] = ()
     """The first and last id of each range of VLANs whose tagged frames pass."""
+    receive_ring: Annotated[
+        int, Since(SPEED_SPEC_VERSION, "a --nic-ring above 256"), OMITTED_IF_EMPTY
+    ] = 0
+    """The entries of each receive queue, which the guest sees; 0 for QEMU's 256. Only virtio has it."""
 
     def number(self) -> int:
         """Return the number in the names net0 and eth0, which stays when another NIC is removed."""

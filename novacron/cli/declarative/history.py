@@ -98,8 +98,12 @@ def _initial_values(wanted: View) -> dict[str, Any]:
     given = create_request("", wanted)
     kernel = wanted.get("kernel")
     return (
-        # Whether a new VM gets a generation ID depends on the releases of the nodes.
-        {name: one.default for name, one in SETTINGS.items() if name != "vmgenid"}
+        # What a new VM gets for these two depends on the releases of the nodes.
+        {
+            name: one.default
+            for name, one in SETTINGS.items()
+            if name not in ("vmgenid", "disk_cache")
+        }
         | {"isos": [], "publish": [], "ssh_keys": [], "user_data": "", "host_loopback": False}
         | {"disk_bus": "virtio", "nic_model": "virtio", "cpu_model": AUTO}
         | {

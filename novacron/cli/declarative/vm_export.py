@@ -54,6 +54,7 @@ def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
     remarks += (*_remarks_on_devices(state), *_remarks_on_relations(cluster, state))
     state |= {"node": None, "cpu_model": state["cpu_model"] or None}
     state |= {"uuid": state["uuid"] or None, "vmgenid": vm.get("vmgenid")}
+    state["disk_cache"] = vm.get("disk_cache")
     if not state["disks"]:
         state["pool"] = next((one["pool"] for one in vm["disks"] if one["kind"] == "seed"), None)
     for nic in state["nics"]:

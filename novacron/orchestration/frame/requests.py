@@ -23,6 +23,7 @@ from novacron.vm.settings import (
     SETTINGS,
     TAG_PATTERN,
     Declaration,
+    DiskCache,
     HardwareSettings,
     NicModel,
     PolicySettings,
@@ -212,6 +213,9 @@ class CreateVm(NewHardware, _NewSettings):
     )  # type: ignore[assignment]
     cpu_model: str | None = _auto_field("cpu_model", "auto")  # type: ignore[assignment]
     vmgenid: bool | None = _auto_field("vmgenid", "on, once all nodes and paired sites support it")  # type: ignore[assignment]
+    disk_cache: DiskCache | None = _auto_field(
+        "disk_cache", "auto, once all nodes and paired sites support it"
+    )  # type: ignore[assignment]
     ssh_keys: tuple[Annotated[str, Field(max_length=16384)], ...] = Field(
         (), max_length=64, description="SSH public keys that cloud-init installs in the guest."
     )
@@ -240,8 +244,9 @@ class CreateVm(NewHardware, _NewSettings):
     @model_validator(mode="after")
     def _unset_new_defaults(self) -> Self:
         """Unset newer settings left at their default: an older node rejects fields it lacks."""
-        if self.vmgenid is None:
-            self.model_fields_set.discard("vmgenid")
+        self.model_fields_set.difference_update(
+            name for name in ("vmgenid", "disk_cache") if getattr(self, name) is None
+        )
         if implied_fields(dict(self)):
             return self  # Here a default is a choice, which the next node must see.
         for name, one in SETTINGS.items():

@@ -53,6 +53,7 @@ from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import check_machine_type
 from novacron.vm.spec import NO_VM_ID, Image, Vm
 from novacron.vm.storage.allocation import require_room
+from novacron.vm.storage.direct_support import check_direct, pools_needing_direct
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 
@@ -321,6 +322,7 @@ class VmAdmission:
             ("disks", self._check_images_exist),
             ("disks", self._check_failover_possible),
             ("disks", self._check_pools_usable),
+            ("disks", self._check_direct_io),
             ("node", self._check_device_support),
             ("node", self._check_pci_devices),
             ("processor", self._check_saved_memory),
@@ -408,6 +410,12 @@ class VmAdmission:
             old = request.replaced
             freed = old.vm.disks if old and not old.to_trash else ()
             await require_room(self._pools, request.vm.disks, request.vm.name, freed)
+
+    async def _check_direct_io(self, request: _AdmissionRequest) -> None:
+        # A VM's data must be recoverable in any pool.
+        if request.runs or request.purpose in (Purpose.CREATE, Purpose.EDIT, Purpose.MIGRATE):
+            added = pools_needing_direct(request.vm) - pools_needing_direct(request.before)
+            await check_direct(self._pools, added, request.error_summary)
 
     async def _check_device_support(self, request: _AdmissionRequest) -> None:
         vm = request.vm

@@ -23,6 +23,7 @@ from novacron.orchestration.networks.ledger import has_default_route
 from novacron.orchestration.networks.port_settings import PortSettings
 from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.networks.topology import NetworkTopology
+from novacron.orchestration.vms.io_defaults import with_new_ring
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.views import nic_view
 from novacron.parsing.project_names import full_name, project_of
@@ -40,6 +41,7 @@ from novacron.vm.networks.trunks import parse_trunk
 from novacron.vm.qemu import loopback_guard
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Nic, Vm
+from novacron.vm.versions import SPEED_SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -158,9 +160,13 @@ class Nics:
 
     async def _check_new_nic(self, vm: Vm, request: NewNic, arguments: AddNicTask) -> Vm:
         draft = _under_limits(await self._reservations.draft_nic(vm, request), vm, arguments)
-        after = _with_new_nic(vm, draft, arguments.managed_by)
+        after = _with_new_nic(vm, await self._with_ring(draft, vm), arguments.managed_by)
         await self._admission.admit(after, Purpose.EDIT, before=vm)
         return after
+
+    async def _with_ring(self, nic: Nic, vm: Vm) -> Nic:
+        is_supported = await self._admission.releases.all_support(SPEED_SPEC_VERSION)
+        return with_new_ring(nic, vm, is_supported=bool(is_supported))
 
     async def _run_add_task(self, context: TaskContext, arguments: AddNicTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
@@ -169,6 +175,7 @@ class Nics:
         await self._check_new_nic(before, request, arguments)
         # Until the undo step is stored, the reservation is released by expiring.
         nic = _under_limits(await self._reservations.new_nic(before, request), before, arguments)
+        nic = await self._with_ring(nic, before)
         await context.record_undo(UndoAddNic(id=before.id, nic=nic))
         # Saved first, because the host has ports only for the NICs of saved VMs.
         vm = await self._inventory.modify(

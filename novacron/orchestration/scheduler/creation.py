@@ -41,10 +41,10 @@ from novacron.vm.errors import (
     VmCapacityError,
     VmUnresponsiveError,
 )
+from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.images.names import is_catalog_name
-from novacron.vm.versions import IDENTITY_SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -355,9 +355,10 @@ class VmCreation:
 
 
 def _for_release(request: CreateVm, spec_version: int) -> CreateVm:
-    """An older node rejects ``vmgenid: false``, although it does just that."""
-    if request.vmgenid is not False or spec_version >= IDENTITY_SPEC_VERSION:
-        return request
-    request = request.model_copy(update={"vmgenid": None})
-    request.model_fields_set.discard("vmgenid")
+    """An older node rejects ``vmgenid: false`` and ``disk_cache: cached``, although it does that."""
+    for setting in (SETTINGS["vmgenid"], SETTINGS["disk_cache"]):
+        name = setting.name
+        if getattr(request, name) == setting.default and spec_version < setting.spec_version:
+            request = request.model_copy(update={name: None})
+            request.model_fields_set.discard(name)
     return request

@@ -15,6 +15,7 @@ from novacron.orchestration.vms.device_models import (
     with_checked_boot_order,
     with_device_models,
 )
+from novacron.orchestration.vms.io_defaults import with_chosen_rings
 from novacron.parsing.text import format_count, format_size
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
@@ -94,6 +95,7 @@ def build_vm(
         user_data=check_user_data(request.user_data) if request.user_data else "",
     )
     _check_maxima(vm, settings)
+    vm = with_chosen_rings(vm)
     return inventory.with_current_names(vm.with_new_generation_id())
 
 
@@ -143,7 +145,7 @@ def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
         changes["former_after"] = {}
     # An interrupted arrival may leave hot-plugged parts in the record.
     renamed = vm.without_plugged().with_name(request.name or vm.name)
-    edited = with_device_models(renamed.model_copy(update=changes), request)
+    edited = with_chosen_rings(with_device_models(renamed.model_copy(update=changes), request))
     _check_maxima(edited, [key for key in changes if changes[key] != getattr(vm, key)])
     # An ID outlasts the setting, because a running guest has the device until it restarts.
     if not edited.generation_id:

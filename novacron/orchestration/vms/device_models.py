@@ -24,7 +24,7 @@ def with_device_models(vm: Vm, request: ChangedHardware) -> Vm:
     nics = [
         one
         if models.get(one.id, one.model) == one.model
-        else one.model_copy(update={"model": models[one.id], "queues": 1})
+        else one.model_copy(update={"model": models[one.id], "queues": 1, "receive_ring": 0})
         for one in vm.nics
     ]
     return vm.model_copy(update={"disks": tuple(disks), "nics": tuple(nics)})

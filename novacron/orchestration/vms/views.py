@@ -17,7 +17,7 @@ from novacron.vm.networks.trunks import format_trunk
 from novacron.vm.qemu import loopback_guard, run_records
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.settings import SETTINGS
+from novacron.vm.settings import QEMU_NIC_RING, SETTINGS
 from novacron.vm.spec import BackupChain, Image, Nic, Publish, SourceExport, Vm
 from novacron.vm.storage.backup_chains import halted_remedy, imported_disks, restoring_disks
 
@@ -225,6 +225,7 @@ def nic_view(nic: Nic, vm: Vm) -> responses.NicView:
         "addresses": _reserved_addresses(nic),
         "mtu": nic.mtu,
         "queues": nic_of(nic, vm).queues,
+        "receive_ring": (nic.receive_ring or QEMU_NIC_RING) if nic.model == "virtio" else None,
         "anti_spoofing": nic.network is not None and nic.anti_spoofing,
         "limit_bits_per_second": nic.limit_bits_per_second,
         "imposed_bits_per_second": _imposed(nic.limit_bits_per_second, nic.imposed_bits_per_second),

@@ -41,8 +41,12 @@ class WritableDisk(Drive):
         assert node is not None
         if path := node["file"].get("filename"):
             node["file"] |= io.file_options(path)
-            if "cache" in node["file"]:
-                node["cache"] = node["file"]["cache"]  # for the backing files, which inherit it
+            # Backing files inherit this mode, and that of a snapshot may become the active one.
+            spares_image = io.caches_images and self.disk.image and not vm.snapshots
+            if "cache" in node["file"] and not spares_image:
+                node["cache"] = node["file"]["cache"]
+        if vm.disk_cache == "direct":
+            node["cache"] = {"direct": True}
         if node["driver"] == "qcow2":
             # An archive may bring smaller clusters, but hardly for a disk of that size.
             node |= table_cache_options(own_clusters=self.disk.size_bytes > MAX_CACHED_DISK_BYTES)

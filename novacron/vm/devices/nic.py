@@ -11,6 +11,7 @@ from novacron.vm.devices.device import Device, LaunchContext, check_pattern
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.qemu.command_line import Option
+from novacron.vm.settings import NIC_RINGS
 from novacron.vm.spec import Hardware, Nic, Vm
 
 QUEUES = range(1, 9)
@@ -58,6 +59,11 @@ class NicDevice(Device):
             raise VmInvalidError(
                 f"the NIC {nic.mac} cannot have MTU {nic.mtu}",
                 remedy=f"use {MTUS[0]} to {MTUS[-1]}",
+            )
+        if nic.receive_ring not in (0, *NIC_RINGS):
+            raise VmInvalidError(
+                f"the NIC {nic.mac} cannot have a receive ring of {nic.receive_ring}",
+                remedy=f"use {', '.join(map(str, NIC_RINGS))}",
             )
         self.driver.validate_spec()
 
@@ -110,6 +116,8 @@ class VirtioNic(NicDevice):
         nic, arguments = self.nic, super().qemu_device_arguments(qemu_version)
         if nic.mtu is not None:
             arguments["host_mtu"] = nic.mtu
+        if nic.receive_ring:
+            arguments["rx_queue_size"] = nic.receive_ring
         if self.queues > 1:
             # An interrupt for each direction of each queue, for the control queue and for changes.
             arguments |= {"mq": True, "vectors": 2 * self.queues + 2}

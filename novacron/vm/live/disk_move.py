@@ -32,6 +32,7 @@ from novacron.vm.storage import (
     missed_writes,
     qemu_img,
 )
+from novacron.vm.storage.direct_support import why_not_direct
 from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -291,7 +292,9 @@ async def open_state_files(
     for file in registry.state_files(vm):
         if file.node in nodes and _state_node(file, move) not in nodes:
             await driver_for(pools, file.pool).prepare_raw(file.file)
-            was_direct = (await guest.disk_io()).is_direct and pools.get(file.pool).shared
+            pool = pools.get(file.pool)
+            was_direct = (await guest.disk_io()).is_direct and pool.shared
+            was_direct = was_direct and not await why_not_direct(pools, pool)
             node = {
                 "node-name": _state_node(file, move),
                 "cache": {"direct": vm.on_node_loss == "restart" or was_direct},

@@ -102,7 +102,7 @@ async def open_disk(
 async def _open_mapped_disk(
     hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk, name: str
 ) -> None:
-    node = await hypervisor.blockdev(vm, disk, await guest.disk_io())
+    node = await hypervisor.blockdev(vm, disk, guest)
     files = await hypervisor.backing_files(disk)
     if guest.memory_limit is not None:
         opened = OpenDisk(disk.size_bytes, 1, len(files))

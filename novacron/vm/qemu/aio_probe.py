@@ -5,17 +5,21 @@ from __future__ import annotations
 import logging
 import os
 
+import trio
+
 from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmError
-from novacron.vm.qemu import disk_io
+from novacron.vm.qemu import disk_io, later_aio
 from novacron.vm.qemu.command_line import SANDBOX
 from novacron.vm.qemu.cpu_probe import parse_replies, query_qemu
 from novacron.vm.qemu.disk_io import DiskIo
+from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.installation import Qemu
 from novacron.vm.qemu.launcher import PROGRAM, Launcher
 from novacron.vm.spec import Disk
 from novacron.vm.storage import mounts
+from novacron.vm.storage.direct_support import why_not_direct
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
@@ -46,9 +50,20 @@ class AioProbe:
         aio = {}
         for directory, pool in directories.items():
             found = await self._pools.in_thread(pool, lambda one: mounts.file_system_of(one.vms))
-            if disk_io.suits_native_aio(found, direct=direct) and await self._is_usable(qemu):
+            if (
+                disk_io.suits_native_aio(found, direct=direct)
+                and not await why_not_direct(self._pools, pool)
+                and await self._is_usable(qemu)
+            ):
                 aio[directory] = MODE
         return DiskIo(aio)
+
+    async def choose_later(self, qemu: Qemu, guest: Guest, disk: Disk) -> None:
+        """Choose for a *disk* that a running QEMU is about to open in another pool."""
+        known = await trio.to_thread.run_sync(later_aio.load, guest.directory, guest.process)
+        if known is not None and (chosen := (await self.choose(qemu, [disk], direct=True)).aio):
+            aio = {**known, **chosen}
+            await trio.to_thread.run_sync(later_aio.save, guest.directory, guest.process, aio)
 
     async def _is_usable(self, qemu: Qemu) -> bool:
         why = f"the probe timed out after {TIMEOUT_SECONDS:g} s"

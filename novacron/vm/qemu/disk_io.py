@@ -31,6 +31,8 @@ class DiskIo(Record):
     """The mode for the files of each directory."""
     is_direct: bool = False
     """Whether a running QEMU was started with a disk that bypasses the page cache."""
+    caches_images: bool = False
+    """Whether direct I/O spares the base images, which VMs then share in the page cache."""
 
     def file_options(self, path: str) -> dict[str, Any]:
         """Return the additional options of the block node that opens the disk file *path*."""

@@ -18,7 +18,7 @@ from novacron.pacing import clock, stalls
 from novacron.pacing.retry import backoff_delay
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
-from novacron.vm.qemu import passed_devices, volume_switch
+from novacron.vm.qemu import later_aio, passed_devices, volume_switch
 from novacron.vm.qemu.activity import HURRIED_SECONDS, wait_while_active
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import AGENT, MONITOR, identity_label
@@ -329,7 +329,9 @@ class Guest:
     async def disk_io(self) -> DiskIo:
         """Return how this QEMU does its I/O, which new disks and overlays follow."""
         arguments = await trio.to_thread.run_sync(self._processes.command_line, self.process.pid)
-        return of_command_line(arguments)
+        io = of_command_line(arguments)
+        later = await trio.to_thread.run_sync(later_aio.load, self.directory, self.process)
+        return io._replace(aio={**io.aio, **(later or {})})
 
     async def file_options(self, path: str) -> dict[str, Any]:
         return (await self.disk_io()).file_options(path) | await self.passed_files.options(path)

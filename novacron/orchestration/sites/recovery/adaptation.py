@@ -222,7 +222,7 @@ def _partners_nic(
         raise _not_granted_error(vm, terms, "network", name, terms.grants.networks)
     mac = parse_mac(nic.mac, f"cannot connect {vm.name}")
     new = Nic(id=nic.id, mac=mac, slot=nic.slot, model=nic.model, host_loopback=False)
-    changes: dict[str, object] = {}
+    changes: dict[str, object] = {"receive_ring": nic.receive_ring}
     if name == USER_NETWORK:
         kind = "user"
         if nic.kind == "user" and nic.host_loopback:

@@ -44,7 +44,7 @@ def isolated(vm: Vm, networks: dict[str, str]) -> Vm:
             kind="private",
             network=networks[name],
             anti_spoofing=False,
-            **nic.model_dump(include={"mac", "slot", "model", "ipv4", "ipv6"}),
+            **nic.model_dump(include={"mac", "slot", "model", "receive_ring", "ipv4", "ipv6"}),
         )
         for nic in vm.nics
         if (name := driver_of(nic).network_name) in networks

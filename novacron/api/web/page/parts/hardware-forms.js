@@ -24,6 +24,9 @@ const uuidField = (more) => field("UUID", "uuid", { hint: "What the guest sees. 
 const queuesField = (more) =>
   field("NIC queues", "nic_queues", { type: "number", min: 0, parse: Number, placeholder: "Automatic", hint: "For each virtio NIC, at most one per vCPU", ...more });
 
+const DISK_CACHES = [["direct", "Direct I/O"], ["cached", "The host's page cache"]];
+const NIC_RINGS = ["256", "512", "1024"].map((entries) => [entries, entries]);
+
 const CPU_MODELS = ["auto", "x86-64-v2", "x86-64-v3", "x86-64-v4"];
 
 const cpuModelField = (project, more) => [
@@ -62,6 +65,7 @@ export const newHardwareFields = (project) => [
   pair(automatic("Hyper-V features", "hyperv", SWITCH), automatic("Clock", "clock", CLOCKS)),
   pair(toggle("Generation ID", "vmgenid"), uuidField()),
   queuesField(),
+  pair(automatic("Disk cache", "disk_cache", DISK_CACHES), automatic("NIC receive ring", "nic_ring", NIC_RINGS, { parse: Number })),
   listFields({ project }, ["root", "cdrom", "net0"]),
 ];
 
@@ -92,6 +96,7 @@ export const hardwareFacts = (vm) => ({
   TPM: vm.tpm && "2.0",
   UUID: vm.guest_uuid,
   "Generation ID": vm.generation_id,
+  "Disk cache": vm.disk_cache,
   "Boot order": vm.boot_order?.join(", "),
   "PCI devices": vm.pci_devices?.join(", "),
 });
@@ -108,6 +113,8 @@ export function editHardware(vm) {
     pair(setting("Hyper-V features", "hyperv", SWITCH), setting("Clock", "clock", CLOCKS)),
     "vmgenid" in vm && pair(select("Generation ID", "vmgenid", SWITCH, vm.vmgenid ? "on" : "off", { parse: isOn }), uuidField({ value: vm.uuid, blank: "" })),
     "nic_queues" in vm && queuesField({ value: vm.nic_queues || "", blank: 0 }),
+    "disk_cache" in vm &&
+      pair(setting("Disk cache", "disk_cache", DISK_CACHES), select("NIC receive ring", "nic_ring", [["0", "Automatic"], ...NIC_RINGS], String(vm.nic_ring), { parse: Number })),
     vm.started_at
       ? h("p", {}, "Stop the VM to change disk buses and NIC models.")
       : [
