@@ -318,6 +318,8 @@ type PlanVmReplaceParams struct {
 	Hyperv           *string           `json:"hyperv,omitzero"`
 	Clock            *string           `json:"clock,omitzero"`
 	NICQueues        *int64            `json:"nic_queues,omitzero"`
+	NICRing          *int64            `json:"nic_ring,omitzero"`
+	DiskCache        *string           `json:"disk_cache,omitzero"`
 	BootOrder        []string          `json:"boot_order,omitzero"`
 	SecureBoot       *bool             `json:"secure_boot,omitzero"`
 	Tpm              *bool             `json:"tpm,omitzero"`
@@ -334,6 +336,8 @@ type PlanVmReplaceParams struct {
 	Where            map[string]string `json:"where,omitzero"`
 	NetworkBps       *int64            `json:"network_bps,omitzero"`
 	Balancing        *string           `json:"balancing,omitzero"`
+	Numa             *string           `json:"numa,omitzero"`
+	CPUShares        *int64            `json:"cpu_shares,omitzero"`
 	OnNodeLoss       *string           `json:"on_node_loss,omitzero"`
 	ReplicateSeconds *int64            `json:"replicate_seconds,omitzero"`
 	OnHostShutdown   *string           `json:"on_host_shutdown,omitzero"`
@@ -543,6 +547,8 @@ type VmCreateParams struct {
 	Hyperv           *string           `json:"hyperv,omitzero"`
 	Clock            *string           `json:"clock,omitzero"`
 	NICQueues        *int64            `json:"nic_queues,omitzero"`
+	NICRing          *int64            `json:"nic_ring,omitzero"`
+	DiskCache        *string           `json:"disk_cache,omitzero"`
 	BootOrder        []string          `json:"boot_order,omitzero"`
 	SecureBoot       *bool             `json:"secure_boot,omitzero"`
 	Tpm              *bool             `json:"tpm,omitzero"`
@@ -559,6 +565,8 @@ type VmCreateParams struct {
 	Where            map[string]string `json:"where,omitzero"`
 	NetworkBps       *int64            `json:"network_bps,omitzero"`
 	Balancing        *string           `json:"balancing,omitzero"`
+	Numa             *string           `json:"numa,omitzero"`
+	CPUShares        *int64            `json:"cpu_shares,omitzero"`
 	OnNodeLoss       *string           `json:"on_node_loss,omitzero"`
 	ReplicateSeconds *int64            `json:"replicate_seconds,omitzero"`
 	OnHostShutdown   *string           `json:"on_host_shutdown,omitzero"`
@@ -664,6 +672,8 @@ type VmEditParams struct {
 	Hyperv           *string           `json:"hyperv,omitzero"`
 	Clock            *string           `json:"clock,omitzero"`
 	NICQueues        *int64            `json:"nic_queues,omitzero"`
+	NICRing          *int64            `json:"nic_ring,omitzero"`
+	DiskCache        *string           `json:"disk_cache,omitzero"`
 	BootOrder        []string          `json:"boot_order,omitzero"`
 	Vmgenid          *bool             `json:"vmgenid,omitzero"`
 	Uuid             *string           `json:"uuid,omitzero"`
@@ -678,6 +688,8 @@ type VmEditParams struct {
 	Where            map[string]string `json:"where,omitzero"`
 	NetworkBps       *int64            `json:"network_bps,omitzero"`
 	Balancing        *string           `json:"balancing,omitzero"`
+	Numa             *string           `json:"numa,omitzero"`
+	CPUShares        *int64            `json:"cpu_shares,omitzero"`
 	OnNodeLoss       *string           `json:"on_node_loss,omitzero"`
 	ReplicateSeconds *int64            `json:"replicate_seconds,omitzero"`
 	OnHostShutdown   *string           `json:"on_host_shutdown,omitzero"`

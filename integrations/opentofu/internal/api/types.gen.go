@@ -639,6 +639,7 @@ type NicView struct {
 	Name                 *string  `json:"name,omitzero"`
 	Model                *string  `json:"model,omitzero"`
 	Queues               *int64   `json:"queues,omitzero"`
+	ReceiveRing          *int64   `json:"receive_ring,omitzero"`
 	AntiSpoofing         *bool    `json:"anti_spoofing,omitzero"`
 	LimitBitsPerSecond   *int64   `json:"limit_bits_per_second,omitzero"`
 	ImposedBitsPerSecond *int64   `json:"imposed_bits_per_second,omitzero"`
@@ -1394,11 +1395,15 @@ type Vm struct {
 	Hyperv                 *string             `json:"hyperv,omitzero"`
 	Clock                  *string             `json:"clock,omitzero"`
 	NICQueues              *int64              `json:"nic_queues,omitzero"`
+	NICRing                *int64              `json:"nic_ring,omitzero"`
+	DiskCache              *string             `json:"disk_cache,omitzero"`
 	BootOrder              []string            `json:"boot_order,omitzero"`
 	SecureBoot             *bool               `json:"secure_boot,omitzero"`
 	Tpm                    *bool               `json:"tpm,omitzero"`
 	Vmgenid                *bool               `json:"vmgenid,omitzero"`
 	Uuid                   *string             `json:"uuid,omitzero"`
+	Numa                   *string             `json:"numa,omitzero"`
+	CPUShares              *int64              `json:"cpu_shares,omitzero"`
 	Cpus                   int64               `json:"cpus"`
 	MemoryBytes            int64               `json:"memory_bytes"`
 	PciDevices             []string            `json:"pci_devices,omitzero"`
