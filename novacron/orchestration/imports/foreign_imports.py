@@ -19,6 +19,7 @@ from novacron.orchestration.host.costs import (
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.mixed_releases import note_on_generation_id
 from novacron.orchestration.imports.requests import ImportOptions, PlanImport, SendVm
+from novacron.orchestration.imports.source_io import Destination, with_source_io
 from novacron.orchestration.networks.addresses import parse_mac
 from novacron.orchestration.storage.archive_imports import Adapt, VmImports
 from novacron.parsing.project_names import DEFAULT_PROJECT, in_project
@@ -31,18 +32,20 @@ from novacron.vm.archive.members import disk_member_name
 from novacron.vm.devices.boot_order import boot_name
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.devices.registry import writable_disks
-from novacron.vm.errors import VmInvalidError
+from novacron.vm.errors import VmError, VmInvalidError
 from novacron.vm.foreign import staging
 from novacron.vm.foreign.descriptor import read_descriptor
 from novacron.vm.foreign.disks import create_volumes, verify_files
 from novacron.vm.foreign.model import BootDevice, ForeignNic, ForeignVm, import_error
 from novacron.vm.foreign.package import find_descriptor
 from novacron.vm.networks.drivers import USER_NETWORK
+from novacron.vm.qemu.aio_probe import is_native
 from novacron.vm.qemu.machine_types import for_chipset
 from novacron.vm.spec import Disk, Vm
+from novacron.vm.storage.direct_support import why_not_direct
 from novacron.vm.storage.images.file_streams import FileSource, announced_bytes
 from novacron.vm.storage.volumes import new_name
-from novacron.vm.versions import IDENTITY_SPEC_VERSION
+from novacron.vm.versions import IDENTITY_SPEC_VERSION, SPEED_SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -203,10 +206,21 @@ class ForeignImports:
             omitted.append(note_on_generation_id(vm.name))
         vm = await self._with_nics(vm, source.nics, options, omitted)
         vm = _with_boot_order(vm, source, omitted)
+        vm, lost_io = with_source_io(vm, source, await self._destination(options.pool))
+        omitted += lost_io
         omitted = [*dict.fromkeys(one[:MAX_NOTE_CHARACTERS] for one in (*omitted, *source.omitted))]
         if len(omitted) > MAX_NOTES:
             omitted[MAX_NOTES:] = [f"{len(omitted) - MAX_NOTES} more"]
         return vm, tuple(omitted)
+
+    async def _destination(self, name: str) -> Destination:
+        is_supported = bool(await self._admission.releases.all_support(SPEED_SPEC_VERSION))
+        # Admission refuses a pool that this node lacks.
+        with contextlib.suppress(VmError):
+            pool = self._pools.get(name)
+            why = await why_not_direct(self._pools, pool)
+            return Destination(is_supported, why, not why and await is_native(self._pools, pool))
+        return Destination(is_supported, "", has_native_aio=False)
 
     async def _with_nics(
         self, vm: Vm, sources: tuple[ForeignNic, ...], options: ImportOptions, omitted: list[str]

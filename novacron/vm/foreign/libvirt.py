@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from novacron.vm.foreign import meaningless
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import (
+    AIO_MODES,
+    CACHE_MODES,
     DISK_FORMATS,
     BootDevice,
     Clock,
@@ -22,6 +24,7 @@ from novacron.vm.foreign.model import (
     parse_vlan,
 )
 from novacron.vm.foreign.uuids import read_uuid
+from novacron.vm.settings import NIC_RINGS
 
 BUSES = ("virtio", "ide", "sata", "scsi")
 """Virtio disks come first, so that they keep their names in the guest."""
@@ -128,8 +131,8 @@ def _read_disks(domain: Element) -> dict[Element, ForeignDisk]:
         bus = _bus(disk)
         return (*BUSES, bus).index(bus), _address(disk), address_order([disk.peek("target/@dev")])
 
-    scsi_models = {
-        one.peek("@index") or "0": one.peek("@model")
+    scsi_controllers = {
+        one.peek("@index") or "0": one
         for one in domain.look("devices/controller")
         if one.peek("@type") == "scsi"
     }
@@ -147,14 +150,31 @@ def _read_disks(domain: Element) -> dict[Element, ForeignDisk]:
             )
         if kind == "lun":
             disk.note(f"the passthrough of SCSI commands to disk {label[:40]}")
+        has_io_thread = _has_io_thread(disk)
         if bus == "scsi":
-            model = scsi_models.get(disk.peek("address/@controller") or "0") or "lsilogic"
+            controller = scsi_controllers.get(disk.peek("address/@controller") or "0", Element(""))
+            model, has_io_thread = (
+                controller.peek("@model") or "lsilogic",
+                _has_io_thread(controller),
+            )
             bus = "virtio-scsi" if model.startswith("virtio") else model
         sources = (disk.text(f"source/@{key}") for key in ("file", "dev", "volume", "name"))
         name = file_name_of(next(filter(None, sources), label))
         declared = disk.choice("driver/@type", DISK_FORMATS, "")
-        disks[disk] = ForeignDisk(label, (name,), bus, format=declared)
+        disks[disk] = ForeignDisk(
+            label,
+            (name,),
+            bus,
+            format=declared,
+            cache=disk.choice("driver/@cache", CACHE_MODES, ""),
+            aio=disk.choice("driver/@io", AIO_MODES, ""),
+            has_io_thread=has_io_thread,
+        )
     return disks
+
+
+def _has_io_thread(device: Element) -> bool:
+    return bool(device.look("driver/@iothread") or device.look("driver/iothreads"))
 
 
 def _read_nics(domain: Element) -> dict[Element, ForeignNic]:
@@ -164,7 +184,8 @@ def _read_nics(domain: Element) -> dict[Element, ForeignNic]:
         sources = (nic.text(f"source/@{key}") for key in ("network", "bridge", "dev"))
         adapter = nic.text("model/@type").lower() or "rtl8139"
         network, vlan = next(filter(None, sources), ""), parse_vlan(nic.peek("vlan/tag/@id"))
-        nics[nic] = ForeignNic(label, adapter, nic.text("mac/@address"), network, vlan)
+        ring = nic.choice("driver/@rx_queue_size", {str(one): one for one in NIC_RINGS}, 0)
+        nics[nic] = ForeignNic(label, adapter, nic.text("mac/@address"), network, vlan, ring)
     return nics
 
 

@@ -81,8 +81,8 @@ PROXMOX = Meaningless("""
     {numa,onboot,protection,template,freeze,tdf,balloon,cpulimit,ciupgrade}=0
     # It matters only to SCSI disks.
     scsihw
-    # How the former host did a disk's I/O.
-    {ide,sata,scsi,virtio}N/{aio,cache,discard,detect_zeroes,iothread,queues,ssd}
+    # Every disk releases what the guest discards, and a virtio disk has a queue for each vCPU.
+    {ide,sata,scsi,virtio}N/{discard,detect_zeroes,queues,ssd}
     {ide,sata,scsi,virtio}N/{backup,replicate,snapshot}=1 {ide,sata,scsi,virtio}N/ro=0
     netN/queues netN/{firewall,link_down}=0
     # The volumes of the UEFI variables and the TPM, whose loss is listed.
@@ -112,14 +112,19 @@ LIBVIRT = Meaningless("""
     devices/tpm/{@model,address} devices/tpm/backend/@type=emulator devices/tpm/backend/@version=2.0
 """)
 LIBVIRT_DISK = Meaningless("""
-    # Where the former host kept the disk, and how it did its I/O.
+    # Where the former host kept the disk, and what every disk has.
     @type source auth alias backingstore=
-    driver/@{name,cache,io,discard,detect_zeroes,iothread,queues}
+    driver/@{name,discard,detect_zeroes,queues}
+    # Which I/O threads it had. That it had one is listed.
+    driver/{@iothread,iothreads}
     # Only the order of addresses is kept.
     address
 """)
 LIBVIRT_NIC = Meaningless("""
-    @type={network,bridge,direct,ethernet,user} source target alias driver link/@state=up
+    @type={network,bridge,direct,ethernet,user} source target alias link/@state=up
+    # The former host's backend and offloads.
+    driver/{@name,@queues,@txmode,@ioeventfd,@event_idx,@iommu,@ats,@packed,host,guest}
+    driver/@tx_queue_size=256
     # Only the order of addresses is kept.
     address
 """)

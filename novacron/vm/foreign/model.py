@@ -13,6 +13,10 @@ from novacron.vm.errors import VmInvalidError
 Bus = Literal["virtio", "sata"]
 Clock = Literal["auto", "utc", "local"]
 DISK_FORMATS = {name: name for name in ("raw", "qcow2", "vmdk", "vdi", "vhdx", "vpc")}
+CACHE_MODES = {"default": ""} | {
+    name: name for name in ("none", "directsync", "writeback", "writethrough", "unsafe")
+}
+AIO_MODES = {"default": ""} | {name: name for name in ("native", "threads", "io_uring")}
 
 
 class ForeignDisk(Record):
@@ -26,6 +30,9 @@ class ForeignDisk(Record):
     format: str = ""
     """As declared, in qemu-img's names, or "". It describes the original: a copy that has gained a
     suffix, such as .qcow2 for an LVM volume, may have been converted."""
+    cache: str = ""  # in QEMU's names, like aio; empty if the descriptor does not say
+    aio: str = ""
+    has_io_thread: bool = False
 
     def bus(self, *, windows: bool) -> Bus:
         """SATA replaces the controllers that NovaCron lacks, since nearly every guest drives it."""
@@ -40,6 +47,7 @@ class ForeignNic(Record):
     mac: str
     network: str
     vlan: int = 0  # 0 if untagged. It is also among the VM's losses.
+    receive_ring: int = 0  # 0 if the descriptor does not say
 
     @property
     def model(self) -> Literal["virtio", "e1000e"]:

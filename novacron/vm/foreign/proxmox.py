@@ -10,6 +10,8 @@ from novacron.units import MIB
 from novacron.vm.foreign import meaningless
 from novacron.vm.foreign.elements import BOOLEANS, Element
 from novacron.vm.foreign.model import (
+    AIO_MODES,
+    CACHE_MODES,
     DISK_FORMATS,
     BootDevice,
     Clock,
@@ -142,7 +144,16 @@ def _read_disk(drive: Element, file: str, controller: str) -> ForeignDisk:
     suffix = file.rpartition(".")[2].lower() if "." in file else "raw"
     implied = DISK_FORMATS.get(suffix, "raw" if suffix == "iso" else "")
     declared = drive.choice("format", DISK_FORMATS, implied)
-    return ForeignDisk(drive.name, (file,), controller, size_bytes, format=declared)
+    return ForeignDisk(
+        drive.name,
+        (file,),
+        controller,
+        size_bytes,
+        format=declared,
+        cache=drive.choice("cache", CACHE_MODES, ""),
+        aio=drive.choice("aio", AIO_MODES, ""),
+        has_io_thread=drive.flag("iothread"),
+    )
 
 
 def _read_nic(nic: Element) -> ForeignNic:

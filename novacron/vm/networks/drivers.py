@@ -53,7 +53,8 @@ class BridgeDriver(_TapDriver):
         check_bridge(self.network_name, allowed_bridges)
 
     async def open(self, vm: Vm, sources: TapSources) -> PortDescriptors:
-        if self.nic.queues > 1:
+        # Only these get vhost-net. The NICs of earlier releases stay in QEMU's main thread.
+        if self.nic.queues > 1 or self.nic.receive_ring:
             return await sources.bridges.open_queues(self.network_name, self.nic.queues)
         return PortDescriptors((await sources.bridges.open_tap(self.network_name),), ())
 

@@ -21,12 +21,21 @@ from novacron.vm.spec import Disk
 from novacron.vm.storage import mounts
 from novacron.vm.storage.direct_support import why_not_direct
 from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 
 log = logging.getLogger("novacron.vm")
 
 MODE = "native"
 TIMEOUT_SECONDS = hang_timeout(20.0)
+
+
+async def is_native(pools: Pools, pool: Pool, *, direct: bool = True) -> bool:
+    """Return whether ``aio=native`` suits the file system of *pool*."""
+    if not pool.capabilities.on_file_system:
+        return False
+    found = await pools.in_thread(pool, lambda one: mounts.file_system_of(one.vms))
+    return disk_io.suits_native_aio(found, direct=direct)
 
 
 class AioProbe:
@@ -49,9 +58,8 @@ class AioProbe:
         }
         aio = {}
         for directory, pool in directories.items():
-            found = await self._pools.in_thread(pool, lambda one: mounts.file_system_of(one.vms))
             if (
-                disk_io.suits_native_aio(found, direct=direct)
+                await is_native(self._pools, pool, direct=direct)
                 and not await why_not_direct(self._pools, pool)
                 and await self._is_usable(qemu)
             ):
