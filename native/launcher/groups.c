@@ -3,6 +3,7 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <sched.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -106,6 +107,8 @@ void groups_prepare(void)
     (void)write_cgroup_file(".", "cgroup.subtree_control", "+memory");
     (void)write_cgroup_file(".", "cgroup.subtree_control", "+cpu");
     (void)write_cgroup_file(".", "cgroup.subtree_control", "+pids");
+    /* The watchdog may lack its real-time priority, and no VM's shares must outweigh it then. */
+    (void)write_cgroup_file(LEAF, "cpu.weight", "10000");
     remove_empty_cgroups();
 }
 
@@ -141,6 +144,8 @@ bool group_create(const struct launch *launch)
         (mkdirat(root, format_cgroup_name(launch->id, name), 0755) != 0 && errno != EEXIST))
         return false;
     (void)write_cgroup_file(name, "pids.max", "4096");
+    /* The group may be left from the VM's last run. */
+    (void)write_cgroup_file(name, "cpu.weight", "100");
     return (launch->memory_max != NULL || launch->cpu_max != NULL) &&
            write_cgroup_file(name, "memory.max",
                              launch->memory_max != NULL ? launch->memory_max : "max") &&
@@ -185,6 +190,36 @@ bool group_raise_cpu(const char *id, const char *limit)
     char name[NAME_SIZE];
 
     return root < 0 || raise_limit(format_cgroup_name(id, name), "cpu.max", limit);
+}
+
+/* Only hosts with several NUMA nodes get here. Before Linux 6.2 the controller resets the affinity
+ * of every process below, and the launcher's tells the node which CPUs the VMs may use. */
+static bool enable_cpusets(void)
+{
+    cpu_set_t own[8]; /* For the 8192 CPUs that a kernel can have. */
+    bool is_known = sched_getaffinity(0, sizeof own, own) == 0;
+
+    if (!write_cgroup_file(".", "cgroup.subtree_control", "+cpuset"))
+        return false;
+    if (is_known)
+        (void)sched_setaffinity(0, sizeof own, own);
+    return true;
+}
+
+/* Never cpuset.mems: that would kill a guest which outgrows its node. */
+bool group_schedule(const char *id, const char *weight, const char *cpus)
+{
+    char name[NAME_SIZE];
+
+    if (root < 0) {
+        errno = ENOENT;
+        return false;
+    }
+    (void)format_cgroup_name(id, name);
+    if (weight[0] != '\0' && !write_cgroup_file(name, "cpu.weight", weight))
+        return false;
+    return cpus[0] == '\0' || write_cgroup_file(name, "cpuset.cpus", cpus) ||
+           (errno == ENOENT && enable_cpusets() && write_cgroup_file(name, "cpuset.cpus", cpus));
 }
 
 void group_enter(const char *id)

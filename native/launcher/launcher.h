@@ -17,7 +17,7 @@
 #include <sys/types.h>
 
 /* Bump on each change, so that a node replaces an older running launcher. */
-#define LAUNCHER_VERSION 13
+#define LAUNCHER_VERSION 14
 
 enum {
     MAX_CHILDREN = 4096,
@@ -305,6 +305,8 @@ bool group_create(const struct launch *launch);
 bool group_raise_memory(const char *id, unsigned long long bytes, const char *swap);
 /* Raise cpu.max to `limit`, a quota and the period of the start, where it exists. Likewise. */
 bool group_raise_cpu(const char *id, const char *limit);
+/* Set cpu.weight and cpuset.cpus, each unless it is empty. Fails with errno, also without them. */
+bool group_schedule(const char *id, const char *weight, const char *cpus);
 void group_enter(const char *id);
 void group_remove(const char *id);
 

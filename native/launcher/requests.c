@@ -250,6 +250,17 @@ static void serve_cpu_limit(const struct request *request)
         request_respond(request->client, "ok", 2, -1);
 }
 
+/* Set CPU shares and CPUs, also an orphan's. Fields: name, cpu.weight and cpuset.cpus. */
+static void serve_schedule(const struct request *request)
+{
+    if (request->count != 4 || !id_is_valid(request->fields[1]))
+        request_fail(request->client, "invalid", "schedule requires a name, a weight and CPUs");
+    else if (!group_schedule(request->fields[1], request->fields[2], request->fields[3]))
+        request_fail(request->client, "failed", "cannot write to its cgroup: %s", strerror(errno));
+    else
+        request_respond(request->client, "ok", 2, -1);
+}
+
 /* Receive one message, and append its descriptors to the request's, which must have room. */
 static ssize_t receive(int from, struct request *request, char *bytes, size_t size, int *ret_flags)
 {
@@ -464,6 +475,8 @@ static void dispatch_request(struct request *request)
         serve_limit(request);
     else if (strcmp(name, "cpu_limit") == 0)
         serve_cpu_limit(request);
+    else if (strcmp(name, "schedule") == 0)
+        serve_schedule(request);
     else if (strcmp(name, "forget") == 0)
         serve_forget(request);
     else if (strcmp(name, "upgrade") == 0)

@@ -293,6 +293,12 @@ class Vm(Planned, OtherSettings, VmSummary):
     """What the VM's Secure Boot keys lack, and what to do; or empty."""
     ejection_warning: NotRequired[str]
     """The vCPUs, DIMMs and PCI devices that the guest has ejected, and how to get them back; or empty."""
+    numa_node: NotRequired[int | None]
+    """The host's NUMA node that the running VM prefers; null without one, as on a host with one node."""
+    numa_why: NotRequired[str]
+    """Why the running VM has no NUMA node, or why its vCPUs do not keep to it; or empty."""
+    cpu_shares_warning: NotRequired[str]
+    """Why the running VM does not have its CPU shares, and what to do; or empty."""
     kernel: Annotated[str | None, "Id of the kernel image for direct boot."]
     initrd: Annotated[str | None, "Id of the initrd image."]
     possible_loss_seconds: NotRequired[float | None]

@@ -61,6 +61,7 @@ from novacron.vm.qemu.passed_devices import InheritedDevices
 from novacron.vm.qemu.processes import Process, Processes
 from novacron.vm.qemu.ram_padding import incoming_is_padded
 from novacron.vm.qemu.run_directory import HARDWARE_FILE, START_MARKER, prepare_run_directory
+from novacron.vm.qemu.scheduling import VmScheduling
 from novacron.vm.spec import Disk, Hardware, Image, Nic, Vm
 from novacron.vm.storage.direct_support import why_not_direct
 from novacron.vm.storage.driver import BackingFile
@@ -115,6 +116,7 @@ class Hypervisor:
         self.pool_access = PoolAccess(pools, self.grant_access)
         self.cpu = CpuProbe(self._launcher)
         self.pci = PciAllocator(settings.pci_devices, self._launcher)
+        self.scheduling = VmScheduling(self._launcher)
         self._aio = AioProbe(self._launcher, pools)
         self.watchdog = WatchdogDevice(settings.watchdog, self._launcher)
 
@@ -219,10 +221,13 @@ class Hypervisor:
                 pci_devices=devices,
                 noreserve=ram.needs_noreserve(),
             )
-            guest = await self._start(
-                vm, qemu, context, deadline, guard, incoming=incoming, paused=paused
-            )
-            self.pci.record(vm, guest.process, devices)
+            async with self.scheduling.choosing(vm, qemu, devices, disks_only=disks_only) as choice:
+                context = context._replace(numa_node=choice.node)
+                guest = await self._start(
+                    vm, qemu, context, deadline, guard, incoming=incoming, paused=paused
+                )
+                self.pci.record(vm, guest.process, devices)
+                await self.scheduling.started(guest, choice)
         return guest
 
     async def _start(
@@ -248,6 +253,7 @@ class Hypervisor:
             paused or held,
             noreserve=context.noreserve,
             padded_ram=incoming and incoming_is_padded(vm),
+            numa_node=context.numa_node,
         )
         sandbox = registry.sandbox(vm, context)
         directory = self.directory(vm.id)
@@ -599,6 +605,7 @@ class Hypervisor:
             memory_limit=self._memory_limit(vm),
         )
         guest.set_size(running or vm)
+        self.scheduling.follow(guest, vm)
         return guest
 
     def _memory_limit(self, vm: Vm) -> MemoryLimit | None:

@@ -119,6 +119,7 @@ def test_machines_outlive_both_units() -> None:
     assert found["Delegate"] == ["yes"]
     # systemd starts nothing in a group that still passes controllers on.
     assert '"-memory -cpu -pids"' in found["ExecStopPost"][0]
+    assert '"-cpuset"' in found["ExecStopPost"][1]
     assert "PartOf" not in found
     assert LAUNCHER.name in settings()["After"][0].split()
     assert LAUNCHER.name in settings()["Wants"][0].split()

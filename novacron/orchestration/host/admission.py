@@ -51,6 +51,7 @@ from novacron.vm.qemu.address_space import check_bootable
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import check_machine_type
+from novacron.vm.settings import DEFAULT_CPU_SHARES
 from novacron.vm.spec import NO_VM_ID, Image, Vm
 from novacron.vm.storage.allocation import require_room
 from novacron.vm.storage.direct_support import check_direct, pools_needing_direct
@@ -325,6 +326,7 @@ class VmAdmission:
             ("disks", self._check_direct_io),
             ("node", self._check_device_support),
             ("node", self._check_pci_devices),
+            ("processor", self._check_cpu_shares),
             ("processor", self._check_saved_memory),
             ("network", self._check_networks),
             ("network", self._check_published_ports),
@@ -434,6 +436,18 @@ class VmAdmission:
             return  # A VM's data must be recoverable on a host without its devices.
         elif request.changes(lambda vm: vm.pci_devices):
             self._hypervisor.pci.check_configured(vm, what)
+
+    async def _check_cpu_shares(self, request: _AdmissionRequest) -> None:
+        """Refuse shares that are asked for now. A VM that has them runs anywhere, with a warning."""
+        vm = request.vm
+        if vm.cpu_shares == DEFAULT_CPU_SHARES or not request.changes(lambda vm: vm.cpu_shares):
+            return
+        if request.purpose is Purpose.EDIT:
+            is_due = any(one.id == vm.id for one in self._hooks.running_vms())
+        else:
+            is_due = request.purpose is Purpose.CREATE and request.runs
+        if is_due:
+            await self._hypervisor.scheduling.check_shares(request.error_summary)
 
     async def _check_saved_memory(self, request: _AdmissionRequest) -> None:
         """Check that this host supports the machine type and CPU model of the saved memory."""

@@ -24,6 +24,7 @@ from novacron.orchestration.vms.growth import VmGrowth
 from novacron.orchestration.vms.power_commands import VmPowerCommands
 from novacron.orchestration.vms.protection import check_no_import_writes, check_unprotected
 from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.orchestration.vms.scheduling import CpuScheduling
 from novacron.orchestration.vms.secure_boot import describe_secure_boot
 from novacron.orchestration.vms.views import (
     details,
@@ -70,6 +71,7 @@ class VmService:
         self._fence = Fence(context.hooks)
         self.growth = VmGrowth(host, self._fence)
         self.ejections = VmEjections(host)
+        self.scheduling = CpuScheduling(host)
         self._inventory = host.inventory
         self._pools = host.pools
         self._hypervisor = host.hypervisor
@@ -132,6 +134,7 @@ class VmService:
         if (taken := vm.last_takeover()) and taken.why:
             shown["taken_why"] = taken.why
         certificates, warning = await describe_secure_boot(self._pools, vm)
+        await self.scheduling.add_to_view(shown, vm)
         imports, is_down = self._power.live_imports.loaded, "component sources is not running"
         return shown | {
             "cpu_warning": await self._cpu_warnings.describe(
@@ -278,6 +281,7 @@ class VmService:
             saved = await self._inventory.update(id, restart_needed=True)
         if saved.name != before.name:
             self._power.rename_guest(id, saved.name)
+        await self.scheduling.apply(id)
         await self._fence.share(saved)
         await self._inventory.wait_recoverable(id)
         growth = await self.growth.apply(before, saved, caller) if resizes else None

@@ -38,6 +38,9 @@ if TYPE_CHECKING:
         secure_boot_certificates: Never
         secure_boot_warning: Never
         ejection_warning: Never
+        numa_node: Never
+        numa_why: Never
+        cpu_shares_warning: Never
         possible_loss_seconds: Never
         notes: Never
         plan: Never

@@ -134,6 +134,7 @@ class VmServices(FeatureServices):
             self.overlays.controller,
             self.vms.growth.controller,
             self.vms.ejections.controller,
+            self.vms.scheduling.controller,
             self._task_ends,
             Loop("probe QEMU", self._probe_qemu),
             Loop("arm the host's watchdog", self._host.hypervisor.watchdog.run),

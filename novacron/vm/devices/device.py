@@ -39,6 +39,7 @@ class LaunchContext(Record):
     """QEMU's numbers for the descriptors that it inherits; each device takes those of its own."""
     noreserve: bool = False
     """Whether guest RAM is exempt from the kernel's overcommit check."""
+    numa_node: int | None = None  # the one that guest RAM prefers
     held_layers: Mapping[str, Sequence[str]] = {}
     """By disk name: its backing files, down to one that a former host's QEMU has locked to write."""
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from novacron.vm.devices.device import Device, LaunchContext
 from novacron.vm.errors import VmInvalidError
-from novacron.vm.qemu import command_line
+from novacron.vm.qemu import command_line, numa
 from novacron.vm.qemu.command_line import Option, encode_compact_json
 from novacron.vm.spec import MEMORY_SLOTS, Hardware, Vm
 
@@ -49,9 +49,12 @@ def vcpu_arguments(hardware: Hardware, index: int) -> dict[str, Any]:
     return {"driver": f"{model}-x86_64-cpu", "id": vcpu_id(index), **place}
 
 
-def dimm_ram_arguments(slot: int, size_bytes: int, *, noreserve: bool) -> dict[str, Any]:
+def dimm_ram_arguments(
+    slot: int, size_bytes: int, *, noreserve: bool, numa_node: int | None
+) -> dict[str, Any]:
     """Return the ``object-add`` arguments of a DIMM's memory, which is always private to QEMU."""
     backend = {"qom-type": "memory-backend-ram", "id": dimm_ram_id(slot), "size": size_bytes}
+    backend |= numa.backend_arguments(numa_node)
     return backend | {"dump": False, "merge": False} | ({"reserve": False} if noreserve else {})
 
 
@@ -96,10 +99,10 @@ class PluggedResources(Device):
             # QEMU would move it into the gap.
             is_behind_gap = any(gap < slot for gap in vm.ejected_dimms)
             place = {"addr": vm.dimm_base + sum(vm.dimms[:slot])} if is_behind_gap else {}
-            devices += [
-                ("object", dimm_ram_arguments(slot, size_bytes, noreserve=context.noreserve)),
-                ("device", dimm_arguments(slot) | place),
-            ]
+            backend = dimm_ram_arguments(
+                slot, size_bytes, noreserve=context.noreserve, numa_node=context.numa_node
+            )
+            devices += [("object", backend), ("device", dimm_arguments(slot) | place)]
         options: list[Option] = [(name, encode_compact_json(one)) for name, one in devices]
         if built_in < vm.boot_cpus:
             # QEMU gives a disk a queue for each vCPU of -smp, and the guest knows those of its boot.

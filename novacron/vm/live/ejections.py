@@ -18,10 +18,9 @@ from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.devices import growth
 from novacron.vm.errors import GuestEjectedError, VmConflictError, VmError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.live.growth import children
+from novacron.vm.live.growth import add_dimm, children
 from novacron.vm.live.memory_growth import can_afford
 from novacron.vm.live.overlays import POLL_SECONDS
-from novacron.vm.qemu import ram
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Hardware, Vm
 from novacron.vm.storage.block_nodes import query_version
@@ -149,11 +148,7 @@ async def plug_again(hypervisor: Hypervisor, guest: Guest, vm: Vm, running: Hard
             is_affordable = lacking_bytes and await can_afford(guest, running, lacking_bytes)
             # From the lowest slot on, so that the first free address is each one's own.
             for slot in running.missing_dimms if is_affordable else ():
-                backend = growth.dimm_ram_arguments(
-                    slot, running.dimms[slot], noreserve=ram.needs_noreserve()
-                )
-                await guest.execute("object-add", backend)
-                await guest.execute("device_add", growth.dimm_arguments(slot))
+                await add_dimm(hypervisor, guest, running, slot)
     finally:
         guest.device_changes += 1
     guest.set_size(running := await follow_in_task(hypervisor, guest, vm))

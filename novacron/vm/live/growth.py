@@ -21,9 +21,17 @@ async def plug_vcpus(hypervisor: Hypervisor, guest: Guest, vm: Vm, cpus: int) ->
 async def plug_dimm(hypervisor: Hypervisor, guest: Guest, vm: Vm, size_bytes: int) -> None:
     """Add a DIMM in the next slot. Call :func:`record_plugged` next, also after an error."""
     running = await hypervisor.hardware(vm)
-    await _raise_limits(hypervisor, guest, running, running.with_plugged(memory_bytes=size_bytes))
-    slot = len(running.dimms)
-    backend = growth.dimm_ram_arguments(slot, size_bytes, noreserve=ram.needs_noreserve())
+    grown = running.with_plugged(memory_bytes=size_bytes)
+    await _raise_limits(hypervisor, guest, running, grown)
+    await add_dimm(hypervisor, guest, grown, len(running.dimms))
+
+
+async def add_dimm(hypervisor: Hypervisor, guest: Guest, grown: Hardware, slot: int) -> None:
+    """Give the guest the DIMM that *grown* has in *slot*."""
+    node = await hypervisor.scheduling.node_for(guest, grown)
+    backend = growth.dimm_ram_arguments(
+        slot, grown.dimms[slot], noreserve=ram.needs_noreserve(), numa_node=node
+    )
     await guest.execute("object-add", backend)
     await guest.execute("device_add", growth.dimm_arguments(slot))
 
@@ -45,6 +53,7 @@ async def record_plugged(
         elif growth.dimm_ram_id(slot) in await children(guest, "/objects"):
             await guest.execute("object-del", {"id": growth.dimm_ram_id(slot)})
     await hypervisor.record_size(guest, running)
+    await hypervisor.scheduling.apply(guest)  # It may have outgrown its NUMA node.
 
 
 async def children(guest: Guest, path: str) -> set[str]:

@@ -38,6 +38,7 @@ class HostDevice(Record):
     obstacle: Obstacle | None = None
     address_bits: int = MAX_ADDRESS_BITS
     """The width of the guest addresses that the host's CPU and the device's IOMMU can map."""
+    numa_node: int | None = None  # None if the firmware does not say
 
     def device_files(self) -> tuple[Path, ...]:
         """Return the files that QEMU opens for the device."""
@@ -50,7 +51,15 @@ def inspect(address: str, configured: Sequence[str]) -> HostDevice:
     functions = tuple(one for one in candidates if presence.exists(DEVICES / one))
     groups = tuple(sorted({_link_name(one, "iommu_group") for one in functions}))
     device = HostDevice(address, functions, groups, address_bits=_address_bits(functions))
-    return device._replace(obstacle=_find_obstacle(device, configured))
+    obstacle = _find_obstacle(device, configured)
+    return device._replace(obstacle=obstacle, numa_node=_numa_node(functions))
+
+
+def _numa_node(functions: Sequence[str]) -> int | None:
+    with contextlib.suppress(OSError, ValueError, IndexError):
+        if (node := int((DEVICES / functions[0] / "numa_node").read_text())) >= 0:
+            return node
+    return None
 
 
 def _address_bits(functions: Sequence[str]) -> int:

@@ -12,7 +12,7 @@ from typing import Any
 
 from novacron.record import Record
 from novacron.units import KIB, MIB
-from novacron.vm.qemu import address_space
+from novacron.vm.qemu import address_space, numa
 from novacron.vm.qemu.allowances import TRANSLATED_CODE_BYTES
 from novacron.vm.spec import MEMORY_SLOTS, Hardware, Vm
 
@@ -60,6 +60,8 @@ class Invocation(Record):
     """Whether private RAM is exempt from the kernel's overcommit check, as shared memory is."""
     padded_ram: bool = False
     """Whether the incoming memory is padded, whatever this QEMU needs."""
+    numa_node: int | None = None
+    """The host's node that the guest's memory prefers. The guest does not see it."""
 
 
 def memory_bytes(vm: Vm, accelerator: str, version: tuple[int, int], padded: bool = False) -> int:
@@ -88,7 +90,7 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
         ("cpu", (vm.cpu_model or CPU_MODEL) + address_space.cpu_properties(vm)),
         ("smp", _vcpu_layout(vm)),
         ("m", _memory_layout(vm, size)),
-        ("object", _memory_backend(size, qemu)),
+        ("object", _memory_backend(size, qemu) + numa.backend_options(qemu.numa_node)),
         ("nodefaults", None),
         ("no-user-config", None),
         ("sandbox", SANDBOX),

@@ -51,6 +51,8 @@ FIRST_GUARDING_VERSION = 11
 """From this version on, it takes a :class:`Guard`."""
 FIRST_FEEDING_VERSION = 12
 """From this version on, it feeds the host's watchdog."""
+FIRST_SCHEDULING_VERSION = 14
+"""From this version on, it sets CPU shares and CPUs."""
 CPU_PERIOD_MICROSECONDS = 100_000
 REQUEST_TIMEOUT_SECONDS = hang_timeout(30.0)
 KILL_TIMEOUT_SECONDS = 1.0
@@ -305,6 +307,14 @@ class Launcher:
         """Raise a process's CPU limit, if it has a lower one. Otherwise as for the memory limit."""
         await self.require_version(FIRST_GROWING_VERSION)
         await self._request("cpu_limit", id, _format_cpu_max(cpus))
+
+    async def schedule(self, id: str, weight: int, cpus: str) -> None:
+        """Set a process's ``cpu.weight`` unless 0, and its ``cpuset.cpus`` unless empty.
+
+        Raises VmUnavailableError as for the limits, and also if the host lacks the controller.
+        """
+        await self.require_version(FIRST_SCHEDULING_VERSION)
+        await self._request("schedule", id, str(weight or ""), cpus)
 
     async def require_version(self, version: int) -> None:
         """Replace a launcher below *version*. Raises VmUnavailableError if that fails."""

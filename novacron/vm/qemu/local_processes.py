@@ -21,6 +21,7 @@ import trio
 from novacron.system import unix_sockets
 from novacron.system.system_calls import pidfd_open, pidfd_send_signal
 from novacron.units import KIB
+from novacron.vm.qemu import scheduling_facts
 from novacron.vm.qemu.processes import Activity, Process
 
 MAX_RESPONSE_BYTES = 262144
@@ -30,6 +31,8 @@ _UNRELATED_THREADS = (b"CPU ", b"ALL CPUs", b"kvm-")
 
 connect = unix_sockets.connect
 listener_pid = unix_sockets.listener_pid
+numa_nodes = scheduling_facts.numa_nodes
+scheduling = scheduling_facts.scheduling
 
 
 async def ask_launcher(

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from pathlib import Path
     from subprocess import CompletedProcess
 
+    from novacron.vm.qemu.numa import NumaNode
+
 
 class Process(Record):
     """A running QEMU."""
@@ -30,6 +32,17 @@ class Activity(Record):
     counter: int  # changes whenever one of them runs
     waiting: bool
     """Whether one of them waits for a disk or a CPU, rather than sleeping or being stopped."""
+
+
+class Scheduling(Record):
+    """What the kernel gives the launcher or a QEMU; nothing once that has exited."""
+
+    cpus: frozenset[int] = frozenset()
+    memory_nodes: frozenset[int] = frozenset()
+    weight: int = 0
+    """The ``cpu.weight`` of a cgroup that the launcher has made for it; 0 without one."""
+    has_cpuset: bool = False
+    """Whether the launcher can confine that cgroup to some CPUs."""
 
 
 class MonitorSocket(Protocol):
@@ -109,6 +122,12 @@ class Processes(Protocol):
 
     def usage(self, pids: Iterable[int]) -> dict[int, tuple[float, int]]:
         """Return the CPU seconds and resident bytes of those processes that still exist. Blocks."""
+
+    def scheduling(self, pid: int) -> Scheduling:
+        """Return a process's CPUs and CPU shares. Blocks."""
+
+    def numa_nodes(self) -> list[NumaNode]:
+        """Return the host's NUMA nodes; none if its kernel has no NUMA."""
 
     def boot_id(self) -> str:
         """Return what identifies this boot of the host, which no process outlives. Blocks."""

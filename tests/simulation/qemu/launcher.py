@@ -20,7 +20,7 @@ from tests.simulation.qemu.process import FakeQemu
 from tests.simulation.qemu.program import Program
 from tests.simulation.qemu.watchdog_device import FEED_INTERVAL_SECONDS, FENCE_MS
 
-VERSION = 13
+VERSION = 14
 ARGV = (str(PROGRAM), "serve")
 RECHECK_SECONDS = 0.5
 """While it holds a guarded child: for its requests to end, and for notices."""

@@ -8,7 +8,7 @@ from subprocess import CompletedProcess
 import trio
 
 from novacron.vm.qemu.installation import PROGRAM
-from novacron.vm.qemu.processes import Activity, Process
+from novacron.vm.qemu.processes import Activity, Process, Scheduling
 from tests.simulation.qemu import launcher, probes
 from tests.simulation.qemu.launcher import FakeLauncher
 from tests.simulation.qemu.process import FakeQemu
@@ -130,6 +130,12 @@ class HostProcesses:
     def usage(self, pids):
         found = (self.programs[pid] for pid in pids if pid in self.programs)
         return {one.pid: (one.cpu_seconds(), one.memory_bytes) for one in found}
+
+    def scheduling(self, pid):
+        return Scheduling()
+
+    def numa_nodes(self):
+        return []
 
     def boot_id(self):
         return self.host.boot_id

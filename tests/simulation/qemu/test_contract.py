@@ -380,7 +380,9 @@ DIMM_BYTES = 128 * MIB
 
 
 async def plug_dimm(guest, slot, size_bytes=DIMM_BYTES):
-    await guest.execute("object-add", growth.dimm_ram_arguments(slot, size_bytes, noreserve=False))
+    await guest.execute(
+        "object-add", growth.dimm_ram_arguments(slot, size_bytes, noreserve=False, numa_node=None)
+    )
     await guest.execute("device_add", growth.dimm_arguments(slot))
 
 
