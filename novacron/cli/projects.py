@@ -20,6 +20,7 @@ from novacron.cli.project_selection import parse_project
 from novacron.cli.sizes import parse_disk_size, parse_memory
 from novacron.cli.stored import ArgumentError
 from novacron.parsing.text import format_size
+from novacron.vm.settings import DEFAULT_CPU_SHARES, MAX_CPU_SHARES
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -56,6 +57,17 @@ def limit_parser(parse: Callable[[str], int]) -> Callable[[str], int]:
     return parse_limit
 
 
+def parse_max_cpu_shares(text: str) -> int:
+    typed = text.strip().lower()
+    if (named := {"default": 0, "none": MAX_CPU_SHARES}.get(typed)) is not None:
+        return named
+    if re.fullmatch(r"[0-9]{1,5}", typed) and DEFAULT_CPU_SHARES <= int(typed) <= MAX_CPU_SHARES:
+        return int(typed)
+    raise argparse.ArgumentTypeError(
+        f"invalid limit {text!r}: use a number from {DEFAULT_CPU_SHARES} to {MAX_CPU_SHARES}, none or default"
+    )
+
+
 def _parse_names(text: str) -> list[str]:
     return text.replace(",", " ").split()
 
@@ -74,7 +86,9 @@ def parse_access(text: str) -> list[str]:
 
 
 def _settings(args: argparse.Namespace) -> dict[str, object]:
-    found: dict[str, object] = {name: vars(args)[name] for name in ("description", *_LIMITS)}
+    found: dict[str, object] = {
+        name: vars(args)[name] for name in ("description", "max_cpu_shares", *_LIMITS)
+    }
     for field, empty in {
         "pools": "all",
         "networks": "none",
@@ -134,6 +148,7 @@ def _format_project(
         "created": project["created_at"],
         **_use_against_quota(project),
         "reserved": [f"{one['name']} on {one['node']}" for one in project["reservations"]] or None,
+        "max_cpu_shares": project.get("max_cpu_shares") or None,
         "pools": project["pools"] or "all",
         "networks": ["its own", *project["networks"]],
         "images": ["its own", *project["images"]],
@@ -222,6 +237,11 @@ _SETTINGS = together(
             dest="allows",
             action="append",
             type=parse_access,
+        ),
+        option(
+            "--max-cpu-shares N",
+            "the most CPU shares of each VM, from 100 to 10000; none: no limit; default: 100, but none in the project default",
+            type=parse_max_cpu_shares,
         ),
     ),
 )

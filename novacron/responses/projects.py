@@ -45,6 +45,8 @@ class Project(Planned):
     images: Annotated[list[str], "The images of other projects that its members may use."]
     allows: list[str]
     """The ways in which its VMs may reach their hosts, and delete-backups if members may."""
+    max_cpu_shares: NotRequired[int]
+    """The most CPU shares of each VM. 0: 100, but 10000 in the project default."""
 
 
 class ProjectList(TypedDict):

@@ -39,6 +39,7 @@ NEW_PROJECT: View = {
     "description": "",
     **dict.fromkeys(("vms", "cpus", "memory_bytes", "disk_bytes"), NO_LIMIT),
     **dict.fromkeys(("pools", "networks", "images", "allows"), ()),
+    "max_cpu_shares": 0,
 }
 
 

@@ -366,6 +366,14 @@ PROJECT: Keys = {
         same=same_names,
         about=f"The ways in which its VMs may reach their hosts: {', '.join(projects.HOST_ACCESS)}; or `all`. `delete-backups`, which `all` does not include, lets members delete backups.",
     ),
+    **_field(
+        ProjectSettings,
+        "max_cpu_shares",
+        one(projects.parse_max_cpu_shares),
+        write=lambda limit: limit or "default",
+        same=lambda wanted, current: wanted == (current or 0),
+        about="The most CPU shares of each VM, from 100 to 10000; `none`: no limit; `default`: 100, but none in the project `default`.",
+    ),
 }
 
 

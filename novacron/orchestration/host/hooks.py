@@ -286,6 +286,8 @@ class ProjectRules(Protocol):
 
     async def allows_user_network(self, name: str) -> bool: ...
 
+    async def max_cpu_shares(self, name: str) -> int: ...
+
     async def revive(
         self, name: str, vms: Sequence[Vm], description: str, *, dry_run: bool
     ) -> bool:

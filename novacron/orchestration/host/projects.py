@@ -15,6 +15,7 @@ from novacron.orchestration.host.hooks import (
 )
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.settings import MAX_CPU_SHARES
 from novacron.vm.spec import Image, Vm
 
 if TYPE_CHECKING:
@@ -101,6 +102,11 @@ class ProjectGuard:
     async def allows_user_network(self, name: str) -> bool:
         rules = await self._rules_for(name)
         return rules is None or await rules.allows_user_network(name)
+
+    async def max_cpu_shares(self, name: str) -> int:
+        """Return the most CPU shares that a new VM of this *name* may have."""
+        rules = await self._rules_for(name)
+        return MAX_CPU_SHARES if rules is None else await rules.max_cpu_shares(name)
 
     async def _rules_for(self, *names: str) -> ProjectRules | None:
         in_default = all(project_of(name) == DEFAULT_PROJECT for name in names)

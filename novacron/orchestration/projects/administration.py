@@ -437,6 +437,7 @@ class ProjectAdministration:
             "networks": [*project.networks],
             "images": [*project.images],
             "allows": [*project.allows],
+            "max_cpu_shares": project.max_cpu_shares,
         }
 
 
@@ -490,6 +491,8 @@ def _edited(project: Project, settings: ProjectSettings) -> Project:
         changes["images"] = settings.images
     if settings.allows is not None:
         changes["allows"] = tuple(sorted(set(settings.allows)))
+    if settings.max_cpu_shares is not None:
+        changes["max_cpu_shares"] = settings.max_cpu_shares
     return project.model_copy(update=changes)
 
 

@@ -5,11 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from novacron.orchestration.frame.records.projects import HostAccess, Project, Quota
+from novacron.orchestration.frame.records.projects import (
+    HostAccess,
+    Project,
+    Quota,
+    usual_max_cpu_shares,
+)
 from novacron.parsing.project_names import project_of
 from novacron.parsing.text import format_size
 from novacron.record import Record
 from novacron.vm.errors import ProjectQuotaError, ProjectRuleError, VmNotFoundError
+from novacron.vm.settings import DEFAULT_CPU_SHARES
 from novacron.vm.spec import Disk, Nic, Vm
 
 _OPTIONS: Final = {
@@ -205,8 +211,13 @@ class Need(Record):
     """Each of these three permits it, if the project lists it."""
     device: str = ""
     """Tells a further disk or NIC from one that the VM already has."""
+    cpu_shares: int = 0
+    usual_cpu_shares: int = 0
+    """Permits the :attr:`cpu_shares` in a project that sets no limit on them."""
 
     def is_met(self, project: Project) -> bool:
+        if self.cpu_shares:
+            return self.cpu_shares <= (project.max_cpu_shares or self.usual_cpu_shares)
         if self.pool:
             return project.pools is None or self.pool in project.pools
         if self.image:
@@ -234,6 +245,9 @@ def needs_of(vm: Vm) -> Iterator[Need]:
     for number, name in enumerate(vm.pci_devices):
         earlier = vm.pci_devices[:number].count(name)
         yield Need(f"the PCI device {name}", "pci", device=str(earlier))
+    if (shares := vm.cpu_shares) > DEFAULT_CPU_SHARES:
+        usual = usual_max_cpu_shares(project)
+        yield Need(f"{shares} CPU shares", cpu_shares=shares, usual_cpu_shares=usual)
     model, *flags = vm.cpu_model.lower().replace("_", "-").split(",")
     if model in _HOST_MODELS:
         yield Need(f"the CPU model {model}", "host-cpu")
@@ -241,6 +255,16 @@ def needs_of(vm: Vm) -> Iterator[Need]:
         name, _, value = flag.removeprefix("+").partition("=")
         if name in _HOST_FLAGS and value != "off":
             yield Need(f"the CPU flag {name}", "host-cpu")
+
+
+def added_needs(before: Vm, after: Vm) -> list[Need]:
+    """Return what a change needs anew. Fewer CPU shares need nothing, even above the limit."""
+    had = {*needs_of(before)}
+    return [
+        one
+        for one in needs_of(after)
+        if one not in had and not 0 < one.cpu_shares <= before.cpu_shares
+    ]
 
 
 def _needs_of_nic(project: str, nic: Nic) -> Iterator[Need]:
@@ -283,7 +307,11 @@ def check_needs(name: str, project: Project, needs: Iterable[Need], what: str) -
         )
         if new and new != old
     )
+    if wider.max_cpu_shares != project.max_cpu_shares:
+        options += f" --max-cpu-shares {wider.max_cpu_shares}"
     instead = "do without"
+    if all(one.cpu_shares for one in unmet):
+        instead = f"keep to {project.max_cpu_shares or unmet[0].usual_cpu_shares} with --cpu-shares"
     if all(one.pool for one in unmet):
         instead = f"choose one of its pools with --pool ({', '.join(project.pools or ())})"
     raise ProjectRuleError(
@@ -299,7 +327,10 @@ def permitting(project: Project, needs: Iterable[Need]) -> Project:
     for need in needs:
         if need.is_met(project):
             continue
-        if need.pool:
+        change: dict[str, object]
+        if need.cpu_shares:
+            change = {"max_cpu_shares": need.cpu_shares}
+        elif need.pool:
             change = {"pools": (*(project.pools or ()), need.pool)}
         elif need.image:
             change = {"images": (*project.images, need.image)}

@@ -7,6 +7,7 @@ from pydantic import AfterValidator, Field
 from novacron.orchestration.frame.records.projects import Permission
 from novacron.orchestration.frame.requests import FullName, Reference, Request
 from novacron.parsing.project_names import PROJECT_PATTERN
+from novacron.vm.settings import DEFAULT_CPU_SHARES, MAX_CPU_SHARES
 
 NO_LIMIT: Final = -1
 
@@ -14,6 +15,15 @@ ProjectName = Annotated[
     str, Field(pattern=PROJECT_PATTERN.replace("a-z", "A-Za-z")), AfterValidator(str.lower)
 ]
 Limit = Annotated[int, Field(ge=NO_LIMIT, lt=2**63)]
+
+
+def _check_max_cpu_shares(limit: int) -> int:
+    if 0 < limit < DEFAULT_CPU_SHARES:
+        raise ValueError(f"must be at least {DEFAULT_CPU_SHARES}, which every new VM has")
+    return limit
+
+
+MaxCpuShares = Annotated[int, Field(ge=0, le=MAX_CPU_SHARES), AfterValidator(_check_max_cpu_shares)]
 
 
 class OfProject(Request):
@@ -45,6 +55,10 @@ class ProjectSettings(Request):
         None,
         max_length=64,
         description="The ways in which its VMs may reach their hosts; and delete-backups, with which members may delete backups.",
+    )
+    max_cpu_shares: MaxCpuShares | None = Field(
+        None,
+        description="The most CPU shares of each VM, from 100 to 10000. 0: 100, but 10000 in the project default.",
     )
 
 

@@ -17,6 +17,7 @@ from novacron.orchestration.frame.records.projects import (
     RESERVATIONS,
     Project,
     or_default,
+    usual_max_cpu_shares,
 )
 from novacron.orchestration.frame.requests import CreateVm, NewNic
 from novacron.orchestration.host.hooks import Replaced, UploadKind, UploadProgress
@@ -28,6 +29,7 @@ from novacron.orchestration.projects.core import (
     Claim,
     Need,
     Use,
+    added_needs,
     check_needs,
     check_quota,
     image_needs,
@@ -149,6 +151,10 @@ class ProjectAdmission:
         project = await self._find(project_of(name), f"cannot create {name}")
         return "user-network" in project.allows
 
+    async def max_cpu_shares(self, name: str) -> int:
+        project = await self._find(project_of(name), f"cannot create {name}")
+        return project.max_cpu_shares or usual_max_cpu_shares(project_of(name))
+
     async def revive(
         self, name: str, vms: Sequence[Vm], description: str, *, dry_run: bool
     ) -> bool:
@@ -170,8 +176,7 @@ class ProjectAdmission:
                 freed = use_in_trash(trashed)
             claim = Claim(vm.id, vm.name, use_of(vm).at_least(guest), None, what, freed=freed)
             return claim, [*needs_of(vm)]
-        had = {*needs_of(before)}
-        needs = [one for one in needs_of(vm) if one not in had]
+        needs = added_needs(before, vm)
         shrinks = vm.cpus < before.cpus or vm.memory_bytes < before.memory_bytes
         kept = guest if shrinks else NOTHING
         return Claim(vm.id, vm.name, use_of(vm), use_of(before), what, kept), needs

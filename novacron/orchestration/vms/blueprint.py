@@ -110,6 +110,7 @@ def outline_vm(request: CreateVm, image_bytes: int) -> Vm:
         cpu_model=request.cpu_model or CPU_MODEL,
         memory_bytes=request.memory_bytes,
         pci_devices=request.pci_devices,
+        cpu_shares=request.cpu_shares,
         disks=(root,),
         nics=(_build_first_nic(request),),
     )

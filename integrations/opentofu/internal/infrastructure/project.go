@@ -46,6 +46,7 @@ func (m *projectModel) take(found api.Project) {
 	m.Networks = prefer(sharedMeaning, m.Networks, setOf(found.Networks))
 	m.Images = prefer(sharedMeaning, m.Images, setOf(found.Images))
 	m.Allow = prefer(allowMeaning, m.Allow, setOf(found.Allows))
+	m.MaxShares = sharesState(found.MaxCPUShares)
 	m.PurgeTrash = types.BoolValue(m.PurgeTrash.ValueBool())
 }
 
@@ -130,6 +131,7 @@ func (m projectModel) creation() api.ProjectCreateParams {
 		Name: m.Name.ValueString(), Description: given(m.Description), Vms: countLimit(m.VMs), Cpus: countLimit(m.CPUs),
 		MemoryBytes: sizeLimit(m.Memory), DiskBytes: sizeLimit(m.Disk),
 		Pools: poolsToSend(m.Pools), Networks: texts(m.Networks), Images: texts(m.Images), Allows: allowsToSend(m.Allow),
+		MaxCPUShares: m.MaxShares.ValueInt64Pointer(), // An earlier release refuses the field.
 	}
 }
 
@@ -140,6 +142,7 @@ func (m projectModel) edit(reference string, state projectModel) api.ProjectEdit
 		MemoryBytes: ifChanged(m.Memory, state.Memory, sizeLimit), DiskBytes: ifChanged(m.Disk, state.Disk, sizeLimit),
 		Pools: ifChanged(m.Pools, state.Pools, poolsToSend), Allows: ifChanged(m.Allow, state.Allow, allowsToSend),
 		Networks: ifChanged(m.Networks, state.Networks, texts), Images: ifChanged(m.Images, state.Images, texts),
+		MaxCPUShares: ifChanged(m.MaxShares, state.MaxShares, sharesLimit),
 	}
 }
 

@@ -42,6 +42,7 @@ type projectModel struct {
 	Networks    types.Set      `tfsdk:"networks"`
 	Images      types.Set      `tfsdk:"images"`
 	Allow       types.Set      `tfsdk:"allow"`
+	MaxShares   types.Int64    `tfsdk:"max_cpu_shares"`
 	PurgeTrash  types.Bool     `tfsdk:"purge_trash"`
 	Timeouts    timeouts.Value `tfsdk:"timeouts"`
 }
@@ -85,6 +86,10 @@ func (project) Schema(ctx context.Context, _ resource.SchemaRequest, resp *resou
 			"images":   names(256, fullName, "Full names of other projects' images that it may use."),
 			"allow": names(64, stringvalidator.OneOfCaseInsensitive(append([]string{"all", "delete-backups"}, hostAccess...)...),
 				"The ways in which its VMs may reach their hosts: "+strings.Join(hostAccess, ", ")+"; or `all`. `delete-backups`, which `all` does not include, lets members delete backups."),
+			"max_cpu_shares": schema.Int64Attribute{
+				Optional: true, Validators: []validator.Int64{int64validator.Between(100, 10000)},
+				Description: "The most CPU shares of each VM, from 100 to 10000. Omitted: 100, but 10000 in the project `default`.",
+			},
 			"purge_trash": purgeAttribute("project"),
 		},
 	}
@@ -106,6 +111,16 @@ func sizeLimit(text types.String) *int64 {
 
 func countLimit(count types.Int64) *int64 {
 	return orStored(count, types.Int64Value(noLimit)).ValueInt64Pointer()
+}
+
+// sharesLimit is 0 for the project's usual limit.
+func sharesLimit(shares types.Int64) *int64 { return new(shares.ValueInt64()) }
+
+func sharesState(limit *int64) types.Int64 {
+	if limit == nil || *limit == 0 {
+		return types.Int64Null()
+	}
+	return types.Int64Value(*limit)
 }
 
 func sizeMeaning(text string) string {

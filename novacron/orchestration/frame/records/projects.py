@@ -19,6 +19,7 @@ from novacron.cluster.collections.collection import (
 )
 from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
+from novacron.vm.settings import DEFAULT_CPU_SHARES, MAX_CPU_SHARES
 
 HostAccess = Literal[
     "bridges",
@@ -59,6 +60,8 @@ class Project(SharedRecord):
     """Full names of the images of other projects that members may see and start VMs from."""
     allows: tuple[str, ...] = ()
     """Of :data:`Permission`. A later release may add more, which must not hide the project."""
+    max_cpu_shares: Annotated[int, OMITTED_IF_EMPTY] = 0
+    """The most CPU shares of each VM; 0 is :func:`usual_max_cpu_shares`."""
     first_id: Annotated[str | None, OMITTED_IF_EMPTY] = None
     """The id from before its first rename or its restore; see :func:`project_id`."""
 
@@ -138,6 +141,11 @@ _UNRESTRICTED: Final = Project(created_at=0.0, allows=get_args(HostAccess))
 def or_default(name: str, record: Project | None) -> Project | None:
     """Return the stored *record* of the project *name*, or what ``default`` is without one."""
     return _UNRESTRICTED if record is None and name == DEFAULT_PROJECT else record
+
+
+def usual_max_cpu_shares(name: str) -> int:
+    """Return the limit of a project that sets none: only in ``default`` may a VM outweigh others."""
+    return MAX_CPU_SHARES if name == DEFAULT_PROJECT else DEFAULT_CPU_SHARES
 
 
 def all_projects(records: Mapping[str, Project]) -> dict[str, Project]:

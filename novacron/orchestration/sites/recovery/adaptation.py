@@ -15,6 +15,7 @@ from pydantic import Field
 
 from novacron.files.stored import Stored
 from novacron.orchestration.frame.records.pairings import Grants
+from novacron.orchestration.frame.records.projects import usual_max_cpu_shares
 from novacron.orchestration.host.device_limits import with_limits_of
 from novacron.orchestration.host.relations import renamed
 from novacron.orchestration.networks.addresses import addresses_of, parse_mac, why_unusable
@@ -29,6 +30,7 @@ from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import ProjectRuleError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK, driver_of
 from novacron.vm.qemu.command_line import CPU_MODEL
+from novacron.vm.settings import DEFAULT_CPU_SHARES
 from novacron.vm.spec import Firewall, Nic, Vm
 from novacron.vm.storage.pool import LOCAL
 
@@ -49,6 +51,7 @@ class Former(Stored):
     former_names: tuple[str, ...] = ()
     created_at: float = 0.0
     tags: tuple[str, ...] = ()
+    cpu_shares: int = DEFAULT_CPU_SHARES
     pairing: str = ""
     """The site that it went to. Any other could claim the VM's id, and so these rights."""
 
@@ -69,6 +72,7 @@ def former_of(vm: Vm, pairing: str = "") -> Former:
         former_names=vm.former_names,
         created_at=vm.created_at,
         tags=vm.tags,
+        cpu_shares=vm.cpu_shares,
     )
 
 
@@ -82,6 +86,7 @@ class Terms(Record):
     """The ways to a host that the VM's project allows here."""
     networks: Mapping[str, GuestNetwork]
     former: Former | None = None
+    max_cpu_shares: int = 0  # as the VM's project has it here
 
 
 class Adapted(Record):
@@ -168,6 +173,7 @@ def adapt(vm: Vm, terms: Terms, definitions: Iterable[Mapping[str, Any]]) -> Ada
         "firewall": vm.firewall and _firewall(vm, vm.firewall, terms, renames),
         "pci_devices": _pci_devices(vm, terms, adapted.notes),
         "cpu_model": _cpu_model(vm, terms, adapted.notes),
+        "cpu_shares": _cpu_shares(vm, terms, adapted.notes),
         # A rename at the partner counts like one here.
         "name": former.name if former else vm.name,
         "former_names": former.former_names if former else (),
@@ -310,6 +316,20 @@ def _cpu_model(vm: Vm, terms: Terms, notes: list[str]) -> str:
     if not _shows_host_cpu(vm, vm.cpu_model) or _allows(terms, "host-cpu", "the host's CPU", notes):
         return vm.cpu_model
     return former or CPU_MODEL
+
+
+def _cpu_shares(vm: Vm, terms: Terms, notes: list[str]) -> int:
+    """A VM that returns gets back the higher shares that it had here, which a partner may have cut."""
+    shares = min(vm.cpu_shares, terms.max_cpu_shares or DEFAULT_CPU_SHARES)
+    if (former := terms.former) and former.cpu_shares > DEFAULT_CPU_SHARES:
+        limit = terms.max_cpu_shares or usual_max_cpu_shares(project_of(former.name))
+        shares = max(shares, min(former.cpu_shares, limit))
+    if shares < vm.cpu_shares:
+        notes.append(
+            f"it has {shares} CPU shares instead of {vm.cpu_shares}: its project allows a partner "
+            "no more (`--max-cpu-shares`)"
+        )
+    return shares
 
 
 def _shows_host_cpu(vm: Vm, model: str) -> bool:

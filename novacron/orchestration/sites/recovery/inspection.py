@@ -478,6 +478,7 @@ class Inspector:
             allows=project.allows if project else (),
             networks=dict(self._cluster.view(NETWORKS)),
             former=Former.model_validate(record.former) if record and is_back else None,
+            max_cpu_shares=project.max_cpu_shares if project else 0,
         )
 
 

@@ -30,7 +30,7 @@ function parseCount(text) {
   return Number(text);
 }
 
-function settingFields({ description, quota = {}, allows = [], ...lists }) {
+function settingFields({ description, quota = {}, allows = [], max_cpu_shares: maxShares, ...lists }) {
   const limit = (label, name, format, parse) =>
     field(label, name, {
       value: quota[name] == null ? "" : format(quota[name]),
@@ -45,6 +45,7 @@ function settingFields({ description, quota = {}, allows = [], ...lists }) {
     field("Description", "description", { tag: "textarea", rows: 2, blank: "" }, description),
     pair(limit("VMs", "vms", String, parseCount), limit("vCPUs", "cpus", String, parseCount)),
     pair(limit("Memory", "memory_bytes", exactSize, parseSize), limit("Disk", "disk_bytes", exactSize, parseSize)),
+    field("Most CPU shares of a VM", "max_cpu_shares", { type: "number", min: 100, max: 10000, value: maxShares || "", parse: Number, blank: 0, hint: "Empty: 100, but 10000 in the project default" }),
     names("Pools", "pools", "All"),
     names("Shared networks", "networks", "None", "LANs, and networks of other projects such as office or blog_backend"),
     names("Shared images", "images", "None", "Images of other projects, such as debian-13"),
@@ -58,13 +59,15 @@ function settingFields({ description, quota = {}, allows = [], ...lists }) {
   ];
 }
 
-function toRequest(values) {
+function toRequest(values, project = {}) {
   const request = { allows: [] };
   for (const [key, value] of Object.entries(values)) {
     const [name, way] = key.split(".");
     if (!way) request[name] = value;
     else if (value) request.allows.push(way);
   }
+  // A node of an older release rejects the field.
+  if (request.max_cpu_shares === (project.max_cpu_shares ?? 0)) delete request.max_cpu_shares;
   return request;
 }
 
@@ -76,7 +79,7 @@ export function createProject() {
 }
 
 export const editProject = (project) =>
-  openForm(`Edit ${project.name}`, "Save", settingFields(project), (values) => call("PATCH", path`/projects/${project.name}`, toRequest(values)));
+  openForm(`Edit ${project.name}`, "Save", settingFields(project), (values) => call("PATCH", path`/projects/${project.name}`, toRequest(values, project)));
 
 const HOW_TO_MOVE = "Only an empty project can be renamed. Otherwise create a project of the new name, and rename each VM into it, as from shop_web to store_web.";
 

@@ -9,8 +9,9 @@ import { actionButton, facts, row } from "./widgets.js";
 
 export const AUTOSTART = [["last", "If it was running"], ["always", "Always"], ["never", "Never"]];
 const BALANCING = [["allow", "May migrate the VM"], ["exempt", "Exempt"]];
+const NUMA = [["auto", "Prefer one node"], ["off", "Off"]];
 
-const DEFAULTS = { autostart: "last", protect: false, after: [], ready: "started", near: [], away_from: [], where: {}, network_bps: 0, balancing: "allow" };
+const DEFAULTS = { autostart: "last", protect: false, after: [], ready: "started", near: [], away_from: [], where: {}, network_bps: 0, balancing: "allow", numa: "auto", cpu_shares: 100 };
 
 const formatNames = (names = []) => names.map(shortName).join(", ");
 const formatLabels = (labels = {}) => Object.entries(labels).map((label) => label.join("=")).join(", ");
@@ -52,6 +53,10 @@ export const placementFields = (vm) => [
     field("Reserved bandwidth", "network_bps", { value: vm.network_bps ? bitRate(vm.network_bps) : "", parse: parseBitRate, blank: 0, hint: "On its node, for example 100 Mbit/s" }),
   ),
   select("Balancing", "balancing", BALANCING, vm.balancing ?? DEFAULTS.balancing, { hint: "Drains and fail-over also move an exempt VM" }),
+  pair(
+    field("CPU shares", "cpu_shares", { type: "number", min: 1, max: 10000, value: vm.cpu_shares, parse: Number, blank: DEFAULTS.cpu_shares, placeholder: "100", hint: "Its weight against other VMs on a busy host" }),
+    select("NUMA", "numa", NUMA, vm.numa ?? DEFAULTS.numa, { hint: "If the VM fits into one NUMA node of its host" }),
+  ),
 ];
 
 function editPlacement(vm) {
@@ -64,6 +69,11 @@ function describeReady(ready) {
   return ready?.startsWith("tcp:") && `TCP port ${ready.slice(4)} accepts connections`;
 }
 
+function describeNuma({ numa, numa_node: node, numa_why: why }) {
+  if (numa === "off") return "Off";
+  return (node != null || why) && `${node ?? "None"}${why ? ` (${why})` : ""}`;
+}
+
 export const placementFacts = (vm) => [
   facts({
     "Start at boot": Object.fromEntries(AUTOSTART)[vm.autostart],
@@ -74,6 +84,8 @@ export const placementFacts = (vm) => [
     "Node labels": formatLabels(vm.where),
     "Reserved bandwidth": vm.network_bps > 0 && bitRate(vm.network_bps),
     Balancing: vm.balancing === "exempt" && "Exempt",
+    "CPU shares": vm.cpu_shares && vm.cpu_shares !== DEFAULTS.cpu_shares && String(vm.cpu_shares),
+    "NUMA node": describeNuma(vm),
   }),
   !vm.stranded && row(actionButton("Edit start and placement", () => editPlacement(vm))),
 ];

@@ -20,6 +20,7 @@ import { actionButton, button, card, errorBanner, facts, grid, heading, list, no
 const settings = (project) =>
   facts({
     Description: project.description && h("span", { class: "lines" }, project.description),
+    "Most CPU shares of a VM": project.max_cpu_shares > 0 && String(project.max_cpu_shares),
     Pools: project.pools.length ? list(project.pools) : "All",
     "Shared networks": project.networks.length ? list(project.networks) : "None",
     "Shared images": project.images.length ? list(project.images) : "None",

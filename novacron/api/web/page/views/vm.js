@@ -240,6 +240,7 @@ export default (id, requestedTab) => {
         vm.exposed && !vm.promises && !vm.stranded && `The VM cannot fail over now: ${vm.exposed}`,
         vm.pending_rollback,
         vm.cpu_warning,
+        vm.cpu_shares_warning,
         vm.ejection_warning,
         vm.secure_boot_warning,
         vm.confinement_warning,
