@@ -19,6 +19,7 @@ from novacron.orchestration.host.costs import (
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.mixed_releases import note_on_generation_id
 from novacron.orchestration.imports.requests import ImportOptions, PlanImport, SendVm
+from novacron.orchestration.imports.scheduling import with_scheduling_of
 from novacron.orchestration.imports.source_io import Destination, with_source_io
 from novacron.orchestration.networks.addresses import parse_mac
 from novacron.orchestration.storage.archive_imports import Adapt, VmImports
@@ -204,6 +205,7 @@ class ForeignImports:
         ]
         if is_supported is None:
             omitted.append(note_on_generation_id(vm.name))
+        vm = await with_scheduling_of(source, vm, self._admission, omitted)
         vm = await self._with_nics(vm, source.nics, options, omitted)
         vm = _with_boot_order(vm, source, omitted)
         vm, lost_io = with_source_io(vm, source, await self._destination(options.pool))

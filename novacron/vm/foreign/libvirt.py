@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from novacron.vm.foreign import meaningless
+from novacron.vm.foreign import meaningless, scheduling
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import (
     AIO_MODES,
@@ -48,7 +48,7 @@ def read_domain(domain: Element) -> ForeignVm:
     windows = "microsoft.com/win" in domain.peek("metadata/libosinfo/os/@id")
     disks, nics = _read_disks(domain), _read_nics(domain)
     uefi = _is_uefi(domain.one("os"))
-    return ForeignVm(
+    vm = ForeignVm(
         name=domain.text("name"),
         cpus=domain.count(
             "vcpu/@current" if domain.look("vcpu/@current") else "vcpu", "<vcpu>", "1"
@@ -66,6 +66,7 @@ def read_domain(domain: Element) -> ForeignVm:
         uuid=read_uuid(domain.one("uuid")),
         vmgenid=bool(domain.look("genid")) or None,
     )
+    return scheduling.of_libvirt(vm, domain)
 
 
 def _unit_bytes(unit: str) -> int:

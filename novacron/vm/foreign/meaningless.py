@@ -247,7 +247,7 @@ OVF_SIZE = Meaningless(
     _OVF,
     _OVF_ITEM,
     """
-    # Only the number of vCPUs is kept, and shares of the former host mean nothing here.
+    # Of the topology only the number of vCPUs is kept, and memory has no weight here.
     corespersocket num_of_sockets cpu_per_socket threads_per_cpu max_num_of_vcpus
     instructionset instructionsetextensionname allocationunits=hertz* weight reservation=0 limit=-1
     """,

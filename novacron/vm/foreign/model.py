@@ -9,6 +9,7 @@ from typing import Literal
 
 from novacron.record import Record
 from novacron.vm.errors import VmInvalidError
+from novacron.vm.settings import DEFAULT_CPU_SHARES
 
 Bus = Literal["virtio", "sata"]
 Clock = Literal["auto", "utc", "local"]
@@ -76,6 +77,8 @@ class ForeignVm(Record):
     clock: Clock
     uuid: str = ""  # as the guest reports it
     vmgenid: bool | None = None  # None if the descriptor does not say
+    cpu_shares: int = DEFAULT_CPU_SHARES
+    numa: Literal["auto", "off"] = "auto"
     omitted: tuple[str, ...] = ()  # what is not carried over
 
 

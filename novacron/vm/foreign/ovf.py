@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from novacron.vm.foreign import meaningless, ovirt, virtualbox, vmx
+from novacron.vm.foreign import meaningless, ovirt, scheduling, virtualbox, vmx
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import BootDevice, ForeignNic, ForeignVm, address_order, import_error
 from novacron.vm.foreign.ovf_disks import read_drives, read_subtype, title_of, unit_bytes
@@ -67,6 +67,7 @@ def read_ovf(envelope: Element) -> ForeignVm:
     uuid = settings.one("uuid/bios") or settings.one("uuid")
     version = hardware.peek("System/VirtualSystemType")
     vm = vm._replace(uuid=read_vmware_uuid(uuid, version, windows=vm.windows))
+    vm = scheduling.of_ovf(vm, settings, cpu.one("Weight"), is_vmware="vmx" in version)
     vm = ovirt.with_settings(vm, system, [one.disk for one in drives if one.is_bootable])
     return virtualbox.with_machine(vm, machine) if machine else vm
 

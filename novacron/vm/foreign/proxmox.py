@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from novacron.parsing.text import parse_size, unquote
 from novacron.units import MIB
-from novacron.vm.foreign import meaningless
+from novacron.vm.foreign import meaningless, scheduling
 from novacron.vm.foreign.elements import BOOLEANS, Element
 from novacron.vm.foreign.model import (
     AIO_MODES,
@@ -91,7 +91,7 @@ def read_configuration(config: Element) -> ForeignVm:
     nics = tuple(map(_read_nic, _numbered(config, "net")))
     cpus = config.count("cores", "cores", "1") * config.count("sockets", "sockets", "1")
     memory = "memory" if config.peek("memory") else "memory/current"
-    return ForeignVm(
+    vm = ForeignVm(
         name=config.text("name"),
         cpus=config.count("vcpus", "vcpus", "0") or cpus,
         memory_bytes=config.count(memory, "memory (in MiB)", "512") * MIB,
@@ -107,6 +107,7 @@ def read_configuration(config: Element) -> ForeignVm:
         uuid=read_uuid(config.one("smbios1/uuid")),
         vmgenid=config.peek("vmgenid") != "0" if config.look("vmgenid") else None,
     )
+    return scheduling.of_proxmox(vm, config)
 
 
 def _is_q35(machine: Element) -> bool:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 
 from novacron.units import MIB
-from novacron.vm.foreign import meaningless
+from novacron.vm.foreign import meaningless, scheduling
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import (
     BootDevice,
@@ -70,7 +70,7 @@ def read_vmx(vmx: Element) -> ForeignVm:
     if vmx.peek("sound/present") == "true":
         vmx.one("sound").lose("the sound card")
     windows = is_windows(vmx.peek("guestOS"))
-    return ForeignVm(
+    vm = ForeignVm(
         name=vmx.text("displayName"),
         cpus=vmx.count("numvcpus", "numvcpus", "1"),
         memory_bytes=vmx.count("memsize", "memsize") * MIB,
@@ -86,6 +86,7 @@ def read_vmx(vmx: Element) -> ForeignVm:
         uuid=read_vmware_uuid(vmx.one("uuid/bios"), vmx.peek("virtualHW/version"), windows=windows),
         vmgenid=has_generation_id(vmx),
     )
+    return scheduling.of_vmware(vm, vmx)
 
 
 def _present(vmx: Element, pattern: str) -> Iterator[Element]:

@@ -20,6 +20,8 @@ SETTINGS: dict[str, tuple[str, list[tuple[list[Any], Any]]]] = {
     "restart": ("restart", [([None, "On-Failure"], "on-failure"), (["no"], "no")]),
     "autostart": ("autostart", [([None], "last"), (["never"], "never")]),
     "balancing": ("balancing", [([None, "Allow"], "allow"), (["exempt"], "exempt")]),
+    "numa": ("numa", [([None, "Auto"], "auto"), (["off"], "off")]),
+    "cpu_shares": ("cpu_shares", [([None, 100], 100), ([50], 50)]),
     "clock": ("clock", [([None], "auto"), (["utc", "UTC"], "utc")]),
     "ready": ("ready", [([None], "started"), (["TCP:22"], "tcp:22")]),
     "network_rate": ("network_bps", [([None, "0"], 0), (["8Mbit", "1M"], 8_000_000)]),

@@ -12,9 +12,11 @@ import pytest
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
+from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.launcher import PROGRAM, Child, Launch, Launcher
 from novacron.vm.qemu.local_processes import wait_for_exit
+from novacron.vm.qemu.processes import Scheduling
 from tests.vm.launching import nothing_left
 from tests.waiting import wait_until
 
@@ -27,7 +29,7 @@ def delegated() -> Iterator[Path]:
     """A control group as systemd gives one to a service with Delegate=yes."""
     if not (MOUNT / "cgroup.procs").exists():
         subprocess.run(["mount", "-t", "cgroup2", "none", str(MOUNT)], check=True)
-    (MOUNT / "cgroup.subtree_control").write_text("+memory +cpu +pids")
+    (MOUNT / "cgroup.subtree_control").write_text("+memory +cpu +pids +cpuset")
     group = MOUNT / "service"
     group.mkdir()
     yield group
@@ -106,6 +108,54 @@ async def test_a_cpu_limit_only_rises(launcher: Launcher, delegated: Path) -> No
         await launcher.raise_cpu_limit("one", wanted_cpus)
         assert (delegated / "machine-one/cpu.max").read_text() == "425000 100000\n"
     await launcher.raise_cpu_limit("none", 1)
+
+
+async def test_shares_and_cpus_arrive_and_can_be_given_back(
+    launcher: Launcher, delegated: Path
+) -> None:
+    child = await start(launcher, "exec sleep 1000")
+    assert local_processes.scheduling(child.pid) == Scheduling({0, 1}, {0}, 100, True)
+    await launcher.schedule("one", 250, "")
+    # The unit of an earlier release would not turn it off, so hosts with one node never get it.
+    assert "cpuset" not in (delegated / "cgroup.subtree_control").read_text()
+    await launcher.upgrade()
+    await launcher.schedule("one", 0, "1")
+    assert local_processes.scheduling(child.pid) == Scheduling({1}, {0}, 250, True)
+    assert (delegated / "machine-one/cpuset.mems").read_text().strip() == ""
+    await launcher.schedule("one", 0, "0,1")
+    assert os.sched_getaffinity(child.pid) == {0, 1}
+    assert (delegated / "launcher/cpu.weight").read_text() == "10000\n"
+    for id, weight in (("none", 100), ("one", 10001)):
+        with pytest.raises(VmUnavailableError, match="cannot write to its cgroup"):
+            await launcher.schedule(id, weight, "")
+
+
+async def test_shares_divide_the_time_of_a_busy_cpu(launcher: Launcher) -> None:
+    pids = []
+    for id, weight in (("light", 100), ("heavy", 400)):
+        child = await launcher.start(Launch(id, ("/bin/sh", "-c", "while :; do :; done"), "/"))
+        await launcher.schedule(id, weight, "1")
+        pids.append(child.pid)
+    before = local_processes.usage(pids)
+
+    def used_seconds() -> list[float]:
+        return [
+            seconds - before[pid][0] for pid, (seconds, _) in local_processes.usage(pids).items()
+        ]
+
+    wait_until(lambda: sum(used_seconds()) > 4, "CPU time")
+    light, heavy = used_seconds()
+    assert 3 < heavy / light < 5.5
+
+
+async def test_a_host_without_the_cpuset_controller_still_gives_shares(
+    launcher: Launcher, delegated: Path
+) -> None:
+    (MOUNT / "cgroup.subtree_control").write_text("-cpuset")
+    child = await start(launcher, "exec sleep 1000")
+    with pytest.raises(VmUnavailableError, match="cannot write to its cgroup"):
+        await launcher.schedule("one", 50, "1")
+    assert local_processes.scheduling(child.pid) == Scheduling({0, 1}, {0}, 50, False)
 
 
 @pytest.fixture

@@ -27,6 +27,9 @@ That stretches the deadlines and leases inside a node, which no setting does."""
 TIMEOUT_FACTOR = 8
 """Twice that of the other tests, because the processor is emulated."""
 
+NUMA_NODES = ("1G,cpus=0-1", "1G,cpus=2-3")
+NUMA_CPUS = 4
+
 IOMMU_DEVICES = (
     "intel-iommu,intremap=on",
     "edu,addr=0x10",
@@ -88,7 +91,12 @@ def find(checkout: Path) -> Laboratory:
 
 
 def boot_command(
-    laboratory: Laboratory, script: Path, *, iommu: bool = False, cluster: bool = False
+    laboratory: Laboratory,
+    script: Path,
+    *,
+    iommu: bool = False,
+    cluster: bool = False,
+    numa: bool = False,
 ) -> list[str]:
     """The arguments that boot the guest, which runs the shell *script* and ends.
 
@@ -117,7 +125,8 @@ def boot_command(
         "--force-9p",
         *("--user", "root"),
         *("--name", "novacron-lab"),
-        *("--cpus", str(CPUS)),
+        *("--cpus", str(NUMA_CPUS if numa else CPUS)),
+        *(word for node in NUMA_NODES if numa for word in ("--numa", node)),
         *("--memory", MEMORY),
         "--verbose",
         *("--append", append),

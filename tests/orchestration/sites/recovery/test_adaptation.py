@@ -237,3 +237,21 @@ def test_a_members_own_rate_limit_stays_theirs_at_the_other_site():
     own = LAN.model_copy(update={"limit_bits_per_second": 10**6, "imposed_bits_per_second": 10**7})
     [nic] = adapt(vm(nics=(own,)), terms(), []).vm.nics
     assert (nic.limit_bits_per_second, nic.imposed_bits_per_second) == (10**6, 10**7)
+
+
+@pytest.mark.parametrize(
+    ("name", "limit", "former", "expected"),
+    [
+        ("shop_web", 0, None, 100),
+        ("web", 0, None, 100),
+        ("shop_web", 300, None, 300),
+        ("shop_web", 900, None, 500),
+        ("web", 0, 800, 800),
+        ("shop_web", 300, 800, 300),
+    ],
+)
+def test_a_partners_cpu_shares_are_cut_to_what_the_project_allows(name, limit, former, expected):
+    here = former and former_of(vm(name, (), cpu_shares=former))
+    adapted = adapt(vm(name, (), cpu_shares=500), terms(max_cpu_shares=limit, former=here), ())
+    assert adapted.vm.cpu_shares == expected
+    assert any("CPU shares" in note for note in adapted.notes) == (expected < 500)
