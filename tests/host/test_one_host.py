@@ -16,6 +16,7 @@ from tests.host import builds, guests, manual, opentofu
 from tests.host.guests import boot_id, in_guest
 from tests.host.hosts import Host, Site, wait_for
 from tests.host.proxy import put_behind_nginx
+from tests.host.shares import assert_shares_apply_or_are_refused
 from tests.orchestration import tpm_guest
 from tests.vm.backups.damage import flip_a_bit, middle_of_disk
 from tests.vm.qemu import neighbours
@@ -185,6 +186,7 @@ def test_the_first_vm_of_the_guide_runs_as_its_own_user(host: Host) -> None:
     guests.wait_for_counting(host, "web")
     [pid] = host.qemu_pids()
     assert "novacron-launcher.service" in host.run(f"cat /proc/{pid}/cgroup")
+    assert_shares_apply_or_are_refused(host, "web")
     web, options = host.json("vm show web"), command_line(host, pid)
     assert "memory-backend-ram" in options
     assert f"-device vmgenid,guid={web['generation_id']} " in options

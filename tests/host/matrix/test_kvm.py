@@ -12,6 +12,7 @@ from tests.host import guests
 from tests.host.growth import assert_limits, cgroup_value, grow_unconfirmed
 from tests.host.hosts import Site, wait_for
 from tests.host.matrix.emulated_host import EmulatedHost
+from tests.host.shares import assert_shares_apply_or_are_refused
 
 pytestmark = pytest.mark.timeout(3600)
 
@@ -107,6 +108,7 @@ def test_the_limits_follow_a_vm_that_grows(host: EmulatedHost) -> None:
     host.novacron(f"vm create big --image counter {size} --on {host.name}")
     guests.wait_for_counting(host, "big")
     assert_limits(host, "big", 1, 64)
+    assert_shares_apply_or_are_refused(host, "big")
     said = grow_unconfirmed(host, "big --cpus 2 --memory 576M")
     assert "added 1 vCPU and 512 MiB of memory" in said
     assert "no guest agent is running" in said

@@ -8,7 +8,7 @@ from novacron.orchestration.imports.requests import PlanImport
 from novacron.orchestration.projects.requests import EditProject
 from novacron.orchestration.storage.requests import CloneVm, RestoreTrashEntry
 from tests.orchestration.projects.shop import add_project, edit_project, new_vm, refused
-from tests.orchestration.qemu_host import create, do, submit, until
+from tests.orchestration.qemu_host import create, do, ended, submit, until
 from tests.orchestration.storage.test_archive_imports import parts_of
 from tests.vm_names import id_of, vm_named
 
@@ -24,17 +24,16 @@ async def test_every_way_in_keeps_to_the_limit(a):
     await create(a, "plain", start=False, cpu_shares=400, numa="off")
     await do(a, a.clones.clone, CloneVm(vm="plain", name="shop_web"))
     await create(a, "shop_old", start=False, cpu_shares=400)
-    await do(a, a.vms.delete, DeleteVm(vm="shop_old", trash=True))
+    [entry] = (await do(a, a.vms.delete, DeleteVm(vm="shop_old", trash=True)))["trash"]
     export = b"".join([chunk async for chunk in a.exports.send(id_of(a, "plain"), "test")])
     await until(lambda: not a.tasks.list("active"), "the export's clean-up")
-    await do(a, lambda *_: a.imports.receive("shop_kept", len(export), "", parts_of(export)), None)
+    await ended(a, await a.imports.receive("shop_kept", len(export), "", parts_of(export)))
     for name in ("shop_web", "shop_kept"):
         vm = vm_named(a.inventory, name)
         assert (vm.cpu_shares, vm.numa) == (400, "off")
 
     await edit_project(a, max_cpu_shares=0)
     await create(a, "shop_db", start=False, cpu_shares=10)
-    [entry] = a.trash_store.entries()
     for call in (
         submit(a, new_vm("shop_new", cpu_shares=400)),
         a.vm_creation.placement(new_vm("shop_new", cpu_shares=400)),
@@ -42,7 +41,7 @@ async def test_every_way_in_keeps_to_the_limit(a):
         a.vms.edit(EditVm(vm="plain", name="shop_plain")),
         a.clones.clone(CloneVm(vm="shop_web", name="shop_copy"), "test"),
         a.imports.receive("shop_in", len(export), "", parts_of(export)),
-        a.trash.restore(RestoreTrashEntry(entry=entry.id), "test"),
+        a.trash.restore(RestoreTrashEntry(entry=entry["id"]), "test"),
     ):
         assert "400 CPU shares" in await refused(a, call, "project.not_allowed")
 
