@@ -371,16 +371,17 @@ var OpProjectCreate = Route[ProjectCreateParams, Project]{
 }
 
 type ProjectCreateParams struct {
-	Description *string  `json:"description,omitzero"`
-	Vms         *int64   `json:"vms,omitzero"`
-	Cpus        *int64   `json:"cpus,omitzero"`
-	MemoryBytes *int64   `json:"memory_bytes,omitzero"`
-	DiskBytes   *int64   `json:"disk_bytes,omitzero"`
-	Pools       []string `json:"pools,omitzero"`
-	Networks    []string `json:"networks,omitzero"`
-	Images      []string `json:"images,omitzero"`
-	Allows      []string `json:"allows,omitzero"`
-	Name        string   `json:"name"`
+	Description  *string  `json:"description,omitzero"`
+	Vms          *int64   `json:"vms,omitzero"`
+	Cpus         *int64   `json:"cpus,omitzero"`
+	MemoryBytes  *int64   `json:"memory_bytes,omitzero"`
+	DiskBytes    *int64   `json:"disk_bytes,omitzero"`
+	Pools        []string `json:"pools,omitzero"`
+	Networks     []string `json:"networks,omitzero"`
+	Images       []string `json:"images,omitzero"`
+	Allows       []string `json:"allows,omitzero"`
+	MaxCPUShares *int64   `json:"max_cpu_shares,omitzero"`
+	Name         string   `json:"name"`
 }
 
 var OpProjectDelete = Route[ProjectDeleteParams, Deleted]{
@@ -396,16 +397,17 @@ var OpProjectEdit = Route[ProjectEditParams, Project]{
 }
 
 type ProjectEditParams struct {
-	Project     string   `json:"-" path:"project"`
-	Description *string  `json:"description,omitzero"`
-	Vms         *int64   `json:"vms,omitzero"`
-	Cpus        *int64   `json:"cpus,omitzero"`
-	MemoryBytes *int64   `json:"memory_bytes,omitzero"`
-	DiskBytes   *int64   `json:"disk_bytes,omitzero"`
-	Pools       []string `json:"pools,omitzero"`
-	Networks    []string `json:"networks,omitzero"`
-	Images      []string `json:"images,omitzero"`
-	Allows      []string `json:"allows,omitzero"`
+	Project      string   `json:"-" path:"project"`
+	Description  *string  `json:"description,omitzero"`
+	Vms          *int64   `json:"vms,omitzero"`
+	Cpus         *int64   `json:"cpus,omitzero"`
+	MemoryBytes  *int64   `json:"memory_bytes,omitzero"`
+	DiskBytes    *int64   `json:"disk_bytes,omitzero"`
+	Pools        []string `json:"pools,omitzero"`
+	Networks     []string `json:"networks,omitzero"`
+	Images       []string `json:"images,omitzero"`
+	Allows       []string `json:"allows,omitzero"`
+	MaxCPUShares *int64   `json:"max_cpu_shares,omitzero"`
 }
 
 var OpProjectList = Route[ProjectListParams, ProjectList]{

@@ -726,6 +726,7 @@ type Project struct {
 	Networks     []string             `json:"networks"`
 	Images       []string             `json:"images"`
 	Allows       []string             `json:"allows"`
+	MaxCPUShares *int64               `json:"max_cpu_shares,omitzero"`
 }
 
 type ProjectList struct {
@@ -1471,6 +1472,9 @@ type Vm struct {
 	SecureBootCertificates []string            `json:"secure_boot_certificates,omitzero"`
 	SecureBootWarning      *string             `json:"secure_boot_warning,omitzero"`
 	EjectionWarning        *string             `json:"ejection_warning,omitzero"`
+	NumaNode               *int64              `json:"numa_node,omitzero"`
+	NumaWhy                *string             `json:"numa_why,omitzero"`
+	CPUSharesWarning       *string             `json:"cpu_shares_warning,omitzero"`
 	Kernel                 *string             `json:"kernel"`
 	Initrd                 *string             `json:"initrd"`
 	PossibleLossSeconds    *float64            `json:"possible_loss_seconds,omitzero"`
