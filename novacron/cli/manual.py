@@ -46,7 +46,7 @@ COMMAND_GROUPS = {
         "Migration and recovery": ("migrate", "place recover release-name"),
     },
     "novacron cluster": {
-        "Membership": ("status init add join", "data-network"),
+        "Membership": ("status init add join", "data-network cpu"),
         "Maintenance": ("test maintain shutdown", "scrub"),
         "Backup and recovery": ("backup restore recover", ""),
     },

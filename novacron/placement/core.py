@@ -115,6 +115,7 @@ class Fleet:
             for host in self.hosts
         )
         self._fit: dict[Demands, Column] = {}
+        self._lacking_flags: dict[frozenset[str], Column | None] = {}
         self._hosts_by_vm: dict[str, set[int]] = defaultdict(set)
         self._avoided_by: dict[str, set[tuple[int, str]]] = defaultdict(set)
         """By VM name: the host and name of each VM with an anti-affinity rule against it."""
@@ -257,6 +258,15 @@ class Fleet:
             len(faults_breaking(host.faults, need.tolerated)) for host in self.hosts
         )
         return found if found.any() else None
+
+    def lacking_flags(self, need: Need) -> Column | None:
+        """Return how many of the VM's CPU flags it would boot without on each host."""
+        if not (flags := need.cpu_flags):
+            return None
+        if flags not in self._lacking_flags:
+            found = self._per_host_array(len(flags - host.features) for host in self.hosts)
+            self._lacking_flags[flags] = found if found.any() else None
+        return self._lacking_flags[flags]
 
     def reserve(self, need: Need) -> Column | None:
         """Return 1 for each host on which the VM would take memory that the host keeps back."""
@@ -446,6 +456,7 @@ def _best_first(fitting: Column, costs: dict[str, Column]) -> list[int]:
 
 TERMS: dict[str, Term] = {
     "faults": Fleet.faults,
+    "cpu_flags": Fleet.lacking_flags,
     "reserve": Fleet.reserve,
     "distance": Fleet.distance,
     "memory": Fleet.memory,

@@ -150,6 +150,8 @@ class Need(Record):
     """What it uses, but where a fault only ranks a host last; see :meth:`tolerating`."""
     resident_bytes: float | None = None
     """The host memory that it really has; None if that is not measured."""
+    cpu_flags: frozenset[str] = frozenset()
+    """Those of the default CPU. Unless they are demanded, a host that lacks some only ranks last."""
     slow_links: Set[str] = frozenset()
     """The ids of the hosts to which its migration would take far longer than to others."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Set
 
+from novacron.vm.qemu.cpu_models import flag_values
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS
 
 BASE = "Westmere"
@@ -42,11 +43,6 @@ _PREREQUISITES = (
     (re.compile(r"avx.+|fma4?|f16c|xop|vaes|vpclmulqdq"), ("xsave", "avx")),
     (re.compile(r"avx|xsave.+|xgetbv1|pku|mpx"), ("xsave",)),
 )
-
-
-def highest_model(hosts: Iterable[Set[str]]) -> str:
-    """Return QEMU's ``-cpu`` for the best CPU that all *hosts* (feature sets) support."""
-    return expand_model(AUTO, hosts)
 
 
 def expand_model(model: str, hosts: Iterable[Set[str]]) -> str:
@@ -90,18 +86,6 @@ def repair_model(model: str) -> str:
 def prerequisites(flag: str) -> tuple[str, ...]:
     """Return the CPU features without which a guest cannot use *flag*, as far as XSAVE goes."""
     return next((needed for flags, needed in _PREREQUISITES if flags.fullmatch(flag)), ())
-
-
-def flag_values(model: str) -> dict[str, str]:
-    """Return what *model* sets, by QEMU's names; ``on`` or ``off`` for a CPU feature."""
-    values = {}
-    parts = filter(None, model.lower().replace("_", "-").split(",")[1:])
-    # QEMU applies every +flag after the properties, and every -flag last.
-    for part in sorted(parts, key=lambda part: "+-".find(part[0])):
-        name, _, value = part.lstrip("+-").partition("=")
-        value = value or ("off" if part[0] == "-" else "on")
-        values[name] = {"yes": "on", "true": "on", "no": "off", "false": "off"}.get(value, value)
-    return values
 
 
 def _shortened(model: str) -> str:

@@ -5,7 +5,16 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 from novacron.responses.plans import Planned
 
 Criterion = Literal[
-    "faults", "distance", "memory", "load", "lifetime", "fullness", "fetching", "order", "room"
+    "faults",
+    "cpu_flags",
+    "distance",
+    "memory",
+    "load",
+    "lifetime",
+    "fullness",
+    "fetching",
+    "order",
+    "room",
 ]
 
 
@@ -17,7 +26,7 @@ class PlaceCandidate(TypedDict):
     share: float
     """Fraction of the node's CPUs or memory that would be used, whichever is higher."""
     costs: dict[str, float]
-    """Ranking criteria, most important first; lower is better. faults: faults of the host that the VM tolerates, because it is stopped or has them now. distance: latency in seconds to related VMs. memory: 1 if VMs would be given more than the physical memory, plus 2 if little would be available, or 4 under memory pressure. load: steps of 20 % by which the predicted CPU load is too high. fullness: utilisation, in steps. lifetime: chance, out of 300, that this VM alone will keep the node in use. fetching: bytes of images and disks to copy."""
+    """Ranking criteria, most important first; lower is better. faults: faults of the host that the VM tolerates, because it is stopped or has them now. cpu_flags: how many of its CPU flags the VM would boot without. distance: latency in seconds to related VMs. memory: 1 if VMs would be given more than the physical memory, plus 2 if little would be available, or 4 under memory pressure. load: steps of 20 % by which the predicted CPU load is too high. fullness: utilisation, in steps. lifetime: chance, out of 300, that this VM alone will keep the node in use. fetching: bytes of images and disks to copy."""
     cpu_load: NotRequired[float | None]
     """The host's predicted CPU load with the VM, as a fraction; null if it is unknown."""
     drawbacks: NotRequired[list[str]]
@@ -105,6 +114,25 @@ class AutomaticMove(TypedDict):
     state: Literal["running", "done", "failed", "unknown"]
     """unknown: its source became unreachable, or was interrupted in the hand-over."""
     error: str
+
+
+class NodeCpu(TypedDict):
+    name: str
+    cpu: Annotated[str, "The CPU's name, as the host's kernel has it."]
+    accelerator: Annotated[str, "kvm or tcg; empty if it is not known yet."]
+    unused_flags: Annotated[list[str], "What the default CPU would gain if all hosts were like it."]
+
+
+class ClusterCpu(TypedDict):
+    """The CPU that a new VM gets by default."""
+
+    cpu_model: Annotated[str, "QEMU's CPU model, with the flags of its level and the mitigations."]
+    level: Annotated[str, "x86-64-v2, x86-64-v3 or x86-64-v4."]
+    cpu_flags: Annotated[list[str], "Its further flags, as QEMU names them."]
+    paravirtual: Annotated[bool, "Whether it has KVM's paravirtual features."]
+    cap: Annotated[str | None, "The level or model that it does not exceed; null without a cap."]
+    nodes: list[NodeCpu]
+    warning: Annotated[str, "Why it has no further flags although the hosts do; otherwise empty."]
 
 
 class Balancing(TypedDict):

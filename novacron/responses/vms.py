@@ -285,6 +285,10 @@ class Vm(Planned, OtherSettings, VmSummary):
     """The UUID that the guest sees: the setting uuid, or else the VM's id."""
     generation_id: NotRequired[str | None]
     """The VM generation ID, which changes when the guest's time goes back; null without vmgenid."""
+    cpu_flags: NotRequired[list[str]]
+    """The flags that the default CPU has beyond cpu_model, as QEMU names them."""
+    paravirtual: NotRequired[bool]
+    """Whether the CPU has KVM's paravirtual features, and the VM no HPET."""
     cpu_warning: NotRequired[str]
     """What the guest lacks of its CPU model, and whether the next start repairs that; or empty."""
     secure_boot_certificates: NotRequired[list[str]]

@@ -107,6 +107,7 @@ class VmImport(Stored):
 
 
 _IMPORT = "an import from a source"
+_NEWER_CPU = "the paravirtual CPU"
 
 
 def _is_from_backup(disk: "Disk") -> bool:
@@ -273,6 +274,11 @@ class Hardware(Stored, HardwareSettings):
 
     machine_type: str = ""
     """Such as pc-i440fx-7.2. Changes only when the guest boots on a QEMU that lacks it."""
+    cpu_flags: Annotated[str, Since(SPEED_SPEC_VERSION, _NEWER_CPU), OMITTED_IF_EMPTY] = ""
+    """What the default CPU has beyond :attr:`cpu_model`, with commas between. A guest that has booted
+    on a lesser host runs with fewer of both. See ``qemu/cpu_flags.py``."""
+    paravirtual: Annotated[bool, Since(SPEED_SPEC_VERSION, _NEWER_CPU), OMITTED_IF_EMPTY] = False
+    """Whether the guest has all of KVM's paravirtual features and of Hyper-V's, and no HPET."""
     kernel: str | None = None
     """Ids of images of the kind ``boot``."""
     initrd: str | None = None

@@ -4,12 +4,12 @@ import pytest
 
 from novacron.orchestration.frame.requests import CreateVm
 from novacron.placement.processors import (
+    AUTO,
     BASE,
     LEVELS,
     MITIGATIONS,
     expand_model,
     features,
-    highest_model,
     level_of,
     repair_model,
 )
@@ -19,29 +19,29 @@ RELEASED_V3 = "Westmere,+avx,+avx2,+bmi1,+bmi2,+f16c,+fma,+abm,+movbe,+xsave"
 
 
 def test_the_highest_level_that_all_hosts_have():
-    assert features(highest_model([V4, V4 | {"amx"}])) == V4
-    assert features(highest_model([V4, V3])) == V3
+    assert features(expand_model(AUTO, [V4, V4 | {"amx"}])) == V4
+    assert features(expand_model(AUTO, [V4, V3])) == V3
 
 
 @pytest.mark.parametrize("old", [set(), V3 - {"avx2"}, V4 - {"fma"}])
 def test_one_old_host_decides_for_all(old):
-    assert highest_model([V4, old, V3]) == BASE
+    assert expand_model(AUTO, [V4, old, V3]) == BASE
     assert features(BASE) == frozenset()
 
 
 def test_a_model_is_one_that_qemu_takes():
-    assert highest_model([V3]) == f"{RELEASED_V3},xsaveopt=on"
+    assert expand_model(AUTO, [V3]) == f"{RELEASED_V3},xsaveopt=on"
 
 
 def test_mitigation_flags_are_those_that_all_hosts_have():
     newer = V3 | {"pcid", "spec-ctrl", "ssbd", "md-clear"}
     older = {"pcid", "spec-ctrl", "stibp"}
-    assert features(highest_model([newer])) == newer
-    assert highest_model([newer, older]) == "Westmere,+pcid,+spec-ctrl"
+    assert features(expand_model(AUTO, [newer])) == newer
+    assert expand_model(AUTO, [newer, older]) == "Westmere,+pcid,+spec-ctrl"
 
 
 def test_the_longest_model_fits_a_request_to_a_node_of_any_release():
-    model = highest_model([V4 | set(MITIGATIONS)])
+    model = expand_model(AUTO, [V4 | set(MITIGATIONS)])
     assert len(model) <= 200
     assert CreateVm(name="web", cpu_model=model).cpu_model == model
     assert (features(model), level_of(model)) == (V4 | set(MITIGATIONS), "x86-64-v4")

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.availability.drains.requests import Rebalance
     from novacron.orchestration.frame.requests import CreateVm, OfVm
     from novacron.orchestration.scheduler.balancing.requests import SetBalancing
+    from novacron.orchestration.scheduler.requests import SetCpuCap
 
 
 class Placement(Group):
@@ -61,6 +62,19 @@ class Placement(Group):
         describe = partial(Changes(self._services).of_migrations, destinations)
         rebalance["plan"] = await Planning(self._services).dry_run(describe, caller)
         return rebalance
+
+    @operation("cluster.cpu.read", "GET /cluster/cpu", action="peers.read")
+    @closed()
+    async def default_cpu(self, caller: Caller, request: Nothing) -> responses.ClusterCpu:
+        """Get the CPU that a new VM gets by default, and what each host has beyond it."""
+        return await (await self._use(Scheduling)).request_resolver.cpu.view()
+
+    @operation("cluster.cpu.set", "POST /cluster/cpu")
+    @closed()
+    async def cap_default_cpu(self, caller: Caller, request: SetCpuCap) -> responses.ClusterCpu:
+        """Cap the default CPU at a level or model, or lift the cap. Existing VMs keep their CPU."""
+        caller.facts["cap"] = request.cap
+        return await (await self._use(Scheduling)).request_resolver.cpu.set_cap(request.cap)
 
     @operation("cluster.balancing.read", "GET /cluster/balancing", action="peers.read")
     @closed()

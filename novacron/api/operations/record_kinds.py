@@ -33,6 +33,7 @@ MODULES: Final = (
     "novacron.orchestration.nodes.vm_history.lines",
     "novacron.orchestration.nodes.vm_history.turns",
     "novacron.orchestration.scheduler.balancing.records",
+    "novacron.orchestration.scheduler.records",
     "novacron.orchestration.sites.copies.records",
     "novacron.orchestration.sites.protection.records",
     "novacron.orchestration.storage.ceph.pools",

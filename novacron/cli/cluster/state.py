@@ -15,7 +15,7 @@ from novacron.cli.client_errors import (
     NodeRefusedError,
     ResourceMissingError,
 )
-from novacron.cli.cluster import addresses, backup, self_test, setup, shutdown
+from novacron.cli.cluster import addresses, backup, cpu, self_test, setup, shutdown
 from novacron.cli.cluster.maintain import command as maintain
 from novacron.cli.command import POLLED, Command, Group
 from novacron.cli.options import flag
@@ -255,6 +255,7 @@ COMMANDS = [
             Start("POST /cluster/scrub", _format_scrubbed),
         ),
         *addresses.CLUSTER_COMMANDS,
+        *cpu.COMMANDS,
         *backup.COMMANDS,
         *self_test.COMMANDS,
         *shutdown.COMMANDS,

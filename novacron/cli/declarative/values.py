@@ -22,6 +22,7 @@ from novacron.placement.processors import (
     AUTO,
     LEVELS,
     MITIGATIONS,
+    XSAVE_LEAF,
     expand_model,
     features,
     repair_model,
@@ -179,6 +180,14 @@ def write_rule(rule: Mapping[str, Any]) -> str:
 
 def same_names(wanted: list[str], current: list[str] | None) -> bool:
     return current is not None and {*map(str.lower, wanted)} == {*map(str.lower, current)}
+
+
+def as_auto(model: str) -> str:
+    """Return ``auto`` with the flags from which the nodes have made *model*, if they may have."""
+    implied = {*LEVELS[0], *MITIGATIONS, XSAVE_LEAF}
+    own = (part for part in model.split(",")[1:] if part.removeprefix("+") not in implied)
+    auto = ",".join((AUTO, *own))
+    return auto if same_cpu_model(auto, model) else model
 
 
 def same_cpu_model(wanted: str, current: str | None) -> bool:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from novacron.cli.client_errors import NodeDeniedError
 from novacron.cli.declarative import keys
 from novacron.cli.declarative.cluster import Cluster, View
-from novacron.cli.declarative.values import limits_ports, write_rule
+from novacron.cli.declarative.values import as_auto, limits_ports, write_rule
 from novacron.cli.declarative.vm_state import (
     FOREIGN_PEER,
     GONE_PEER,
@@ -53,6 +53,8 @@ def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
         remarks.append("Without the firewall, which filters nothing outside guest networks.")
     remarks += (*_remarks_on_devices(state), *_remarks_on_relations(cluster, state))
     state |= {"node": None, "cpu_model": state["cpu_model"] or None}
+    if vm.get("cpu_flags"):  # Written out, the model would lose them when the VM is created again.
+        state["cpu_model"] = as_auto(state["cpu_model"])
     state |= {"uuid": state["uuid"] or None, "vmgenid": vm.get("vmgenid")}
     state["disk_cache"] = vm.get("disk_cache")
     if not state["disks"]:

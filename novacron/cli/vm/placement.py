@@ -127,6 +127,7 @@ def deciding_reason(placement: responses.Placement) -> str:
     loads = "" if second.get("cpu_load") is None else loads
     return {
         "faults": f"{other} has a fault that would affect the VM",
+        "cpu_flags": f"{other} lacks more of the VM's CPU flags",
         "distance": f"that node is closer to the related VMs than {other}",
         "memory": _describe_memory(best, second),
         "load": f"the CPUs of {other} are predicted to be busier{loads}",

@@ -31,6 +31,7 @@ from novacron.orchestration.host.guest_capacity import GuestCapacity
 from novacron.orchestration.host.guest_networks import Availability, networks_of
 from novacron.orchestration.host.hooks import Hooks, Replaced
 from novacron.orchestration.host.inventory import Inventory, check_keeps_disks
+from novacron.orchestration.host.lesser_cpu import check_can_resume
 from novacron.orchestration.host.mixed_releases import MixedReleases
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.host.ports import check_ports
@@ -462,6 +463,9 @@ class VmAdmission:
         what = f"cannot restore the memory of {vm.name}"
         remedy = f"migrate the VM to a node whose QEMU supports it, or boot a clone of the snapshot: novacron vm clone {vm.name} NEW --snapshot SNAPSHOT --start"
         check_machine_type(facts.qemu, vm, what, remedy)
+        if vm.cpu_flags:
+            await check_can_resume(self._hypervisor, vm, what)
+            return
         current = self._inventory.find(vm.id)
         known_to_work = current in self._hooks.running_vms() and not (
             current and current.restart_needed

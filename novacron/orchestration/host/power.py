@@ -20,6 +20,7 @@ from novacron.orchestration.host.failover_waits import Wait
 from novacron.orchestration.host.fence import Fence, guard_of
 from novacron.orchestration.host.guest_networks import Ports
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.lesser_cpu import for_boot
 from novacron.orchestration.host.locks import MissingLocks, locked_volume
 from novacron.orchestration.host.owed_starts import OwedStarts
 from novacron.orchestration.host.ports import check_forwarding, check_ports
@@ -229,8 +230,9 @@ class VmPower:
                 copies = self.live_imports if imported_disks(vm) else self._live_restores
                 vm = await (await copies.use()).prepare_start(vm.id)
             if not incoming:
-                vm = await self.make_bootable(vm)
-            guest = await self._start_qemu(vm, saved, incoming=incoming, paused=paused)
+                vm = await self._save_cold_start_changes(vm)
+            launched = vm if incoming else await for_boot(self._hypervisor, vm)
+            guest = await self._start_qemu(launched, saved, incoming=incoming, paused=paused)
             self._start_supervising_guest(guest, run_state.launched)
         await self._wait_for_qemu_start(vm, guest)
         await self.owed_starts.settle(vm.id)
@@ -279,6 +281,10 @@ class VmPower:
         return (updated if is_saved else vm.model_copy(update={"taken": taken})), current
 
     async def make_bootable(self, vm: Vm) -> Vm:
+        """Return *vm* as :meth:`start` would boot it on this host."""
+        return await for_boot(self._hypervisor, await self._save_cold_start_changes(vm))
+
+    async def _save_cold_start_changes(self, vm: Vm) -> Vm:
         """Apply and save the hardware changes that wait for the VM's next cold start."""
         qemu = (await self._hypervisor.capabilities()).qemu
         if (changed := cold_starts.for_cold_start(vm, qemu)) is vm:
@@ -306,7 +312,7 @@ class VmPower:
             await self._pools.working_copies.discard(*state_files.working_copies(vm))
             # No guest sees this hardware, and this QEMU may lack the VM's own.
             machine_type = bootable_machine_type(qemu, vm.machine_type, vm.chipset)
-            unplugged = {"nics": (), "pci_devices": ()}
+            unplugged = {"nics": (), "pci_devices": (), "cpu_flags": ""}
             vm = vm.model_copy(update={**unplugged, "machine_type": machine_type, "cpu_model": ""})
             # The other node of the migration has the disks open too.
             guest = await self._start_qemu(vm, saved, incoming=incoming, disks_only=True)

@@ -22,6 +22,8 @@ from novacron.orchestration.imports.requests import ImportOptions, PlanImport, S
 from novacron.orchestration.imports.scheduling import with_scheduling_of
 from novacron.orchestration.imports.source_io import Destination, with_source_io
 from novacron.orchestration.networks.addresses import parse_mac
+from novacron.orchestration.scheduler.cluster_cpu import note_on_cpu
+from novacron.orchestration.scheduler.service import Platform
 from novacron.orchestration.storage.archive_imports import Adapt, VmImports
 from novacron.parsing.project_names import DEFAULT_PROJECT, in_project
 from novacron.parsing.text import format_count, format_size
@@ -87,14 +89,14 @@ class ImportForeign(CostlyTask):
 
 
 class ForeignImports:
-    """*platform* returns the CPU model and the machine type for a new VM."""
+    """*platform* returns the CPU and the machine type for a new VM."""
 
     def __init__(
         self,
         host: Host,
         reservations: Reservations,
         imports: VmImports,
-        platform: Callable[[], Awaitable[tuple[str, str]]],
+        platform: Callable[[], Awaitable[Platform]],
     ) -> None:
         self._pools = host.pools
         self._admission = host.admission
@@ -186,7 +188,7 @@ class ForeignImports:
         return vm, omitted
 
     async def build_vm(
-        self, source: ForeignVm, options: ImportOptions, platform: tuple[str, str]
+        self, source: ForeignVm, options: ImportOptions, platform: Platform
     ) -> tuple[Vm, tuple[str, ...]]:
         """Return the VM, which is not admitted yet, and what it lacks of *source*.
 
@@ -196,7 +198,7 @@ class ForeignImports:
         if source.vmgenid is None:
             is_supported = await self._admission.releases.all_support(IDENTITY_SPEC_VERSION)
             source = source._replace(vmgenid=bool(is_supported))
-        vm = _build_vm(source, options, *platform).with_new_generation_id()
+        vm = _build_vm(source, options, platform).with_new_generation_id()
         omitted = [
             f"the {one.controller} controller of {one.label}: the disk is on "
             + ("SATA" if disk.bus == "sata" else "virtio, as /dev/vdX")
@@ -206,6 +208,8 @@ class ForeignImports:
         if is_supported is None:
             omitted.append(note_on_generation_id(vm.name))
         vm = await with_scheduling_of(source, vm, self._admission, omitted)
+        if not platform.is_sure:
+            omitted.append(note_on_cpu(vm.name))
         vm = await self._with_nics(vm, source.nics, options, omitted)
         vm = _with_boot_order(vm, source, omitted)
         vm, lost_io = with_source_io(vm, source, await self._destination(options.pool))
@@ -321,7 +325,7 @@ def _with_boot_order(vm: Vm, source: ForeignVm, omitted: list[str]) -> Vm:
     return vm.model_copy(update={"boot_order": order if len(order) > 1 else ()})
 
 
-def _build_vm(source: ForeignVm, options: ImportOptions, cpu_model: str, machine_type: str) -> Vm:
+def _build_vm(source: ForeignVm, options: ImportOptions, platform: Platform) -> Vm:
     """Return the VM without NICs. It has no cloud-init seed, which would provision the guest anew."""
     if not (options.name or source.name):
         raise import_error("the descriptor has no usable name", "give one with --name")
@@ -350,7 +354,7 @@ def _build_vm(source: ForeignVm, options: ImportOptions, cpu_model: str, machine
         name=name,
         pool=options.pool,
         cpus=cpus,
-        cpu_model=cpu_model,
+        **platform.cpu._asdict(),
         memory_bytes=memory_bytes - memory_bytes % MIB,
         chipset="q35" if source.q35 or source.secure_boot else "i440fx",
         firmware="uefi" if source.uefi else "bios",
@@ -363,4 +367,4 @@ def _build_vm(source: ForeignVm, options: ImportOptions, cpu_model: str, machine
         display="vnc",
         disks=tuple(disks),
     )
-    return vm.model_copy(update={"machine_type": for_chipset(machine_type, vm.chipset)})
+    return vm.model_copy(update={"machine_type": for_chipset(platform.machine_type, vm.chipset)})

@@ -11,15 +11,17 @@ from novacron.orchestration.frame.peers import encode_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Part, Purpose
 from novacron.orchestration.host.guest_capacity import describe_need
+from novacron.orchestration.host.lesser_cpu import fitted_here
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.messages import CheckResult, Refusal
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.shared_storage import pool_mismatch_error
 from novacron.parsing.address import join_address
 from novacron.parsing.text import format_count, format_size
+from novacron.placement.default_cpu import BOOTS_WITHOUT, describe_flags, flags_lost
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
-from novacron.vm.qemu import address_space, command_line, ram_padding
+from novacron.vm.qemu import command_line, ram_padding
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import bootable_machine_type
@@ -104,8 +106,14 @@ class MigrationPreflight:
         text = f"{model} on {accelerator}, QEMU {qemu.text}"
         if machine_type != vm.machine_type:
             text += f"; the machine type changes from {vm.machine_type} to {machine_type}"
+        # QEMU would reject a flag that it does not know.
+        here = await fitted_here(self._hypervisor, vm)
+        if offer.running and self._hypervisor.cpu.problem:
+            here = vm  # What the host has is unknown, so the next probe must tell.
+        if (lost := flags_lost(vm, here)) and not offer.running:
+            text += f"; {BOOTS_WITHOUT} {describe_flags(lost)}"
         # The source counts the 1 GiB pages of a large guest among its features.
-        probed = model + address_space.cpu_properties(vm)
+        probed = command_line.cpu_option(here, accelerator)
         try:
             cpu = await self._hypervisor.cpu.probe(qemu, accelerator, machine_type, probed)
         except CpuProbeError as exc:

@@ -160,6 +160,7 @@ class OwnHost:
             kvm_features=sorted(
                 name for name in self._hypervisor.cpu.host_features if not name.startswith("vmx-")
             ),
+            cpu_vendor=self._hypervisor.cpu.vendor,
             machine_types=self._hypervisor.last_qemu.machine_types
             if self._hypervisor.last_qemu
             else (),

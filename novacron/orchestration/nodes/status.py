@@ -109,6 +109,8 @@ class HostStatus(Record):
     """Round-trip seconds to each node with a session, by id; None if not measured."""
     kvm_features: Sequence[str] = ()
     """The CPU features that KVM can give a guest, as QEMU names them; empty: not known."""
+    cpu_vendor: str = ""
+    """As CPUID names it; empty without :attr:`kvm_features`, and from release 290191266."""
     machine_types: Sequence[str] = ()
     """The machine types of the host's QEMU; empty if unknown."""
     has_qemu: bool = True

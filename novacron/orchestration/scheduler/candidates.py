@@ -17,8 +17,9 @@ from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.vm_list import RUNNING_STATES
-from novacron.orchestration.scheduler.baseline import possible_features
+from novacron.orchestration.scheduler.baseline import flags_lacking, possible_features
 from novacron.parsing.project_names import SEPARATOR
+from novacron.placement.default_cpu import BOOTS_WITHOUT, describe_flags, optional_flags
 from novacron.placement.hosts import (
     CPUS,
     HOST,
@@ -145,14 +146,21 @@ def broken_by(faults: Mapping[str, Iterable[str]]) -> set[str]:
 
 
 def demands_of(vm: Vm) -> Demands:
+    """Return what a host must have to boot *vm*."""
     return _demands(
         vm,
+        optional=optional_flags(vm),
         spec_version=required_version(vm),
         pools={vm.pool, *(one.pool for one in vm.disks)},
         bridges=frozenset(nic.bridge for nic in vm.nics if nic.kind == "bridge" and nic.bridge),
         networks=networks_of(vm),
         boot_memory_bytes=vm.boot_memory_bytes,
     )
+
+
+def flags_in_use(vm: Vm, own: HostStatus) -> frozenset[str]:
+    """Return the flags of the default CPU that *vm* has on its host, and needs to migrate live."""
+    return optional_flags(vm) - flags_lacking(own, vm)
 
 
 def demands_of_new(request: CreateVm) -> Demands:
@@ -185,10 +193,11 @@ def _demands(
     bridges: frozenset[str],
     networks: frozenset[str],
     boot_memory_bytes: int,
+    optional: frozenset[str] = frozenset(),
 ) -> Demands:
     working = {HOST, *map(disk, pools), *map(bridge, bridges), *map(network, networks)}
     return Demands(
-        features=features(vm.cpu_model or ""),
+        features=features(vm.cpu_model or "") - optional,
         labels=frozenset(vm.where.items()),
         spec_version=spec_version,
         networks=networks,
@@ -220,6 +229,9 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool, with_caches: bool = True) ->
     data: Counter[str] = Counter()
     for one in vm.disks:
         data[f"pool:{one.pool}" if one.pool in shared else f"host:{own.id}"] += one.size_bytes
+    demands = demands_of(vm)
+    if runs and vm.cpu_flags:
+        demands = demands._replace(features=demands.features | flags_in_use(vm, own))
     need = Need(
         vm.name,
         {
@@ -228,7 +240,8 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool, with_caches: bool = True) ->
             NETWORK: vm.network_bps * runs,
             **pci_amounts(vm.pci_devices, runs=runs),
         },
-        demands_of(vm),
+        demands,
+        cpu_flags=optional_flags(vm),
         near=frozenset(vm.near),
         away=frozenset(vm.away_from),
         data=data,
@@ -241,9 +254,12 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool, with_caches: bool = True) ->
 def need_to_recover(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
     """Return the needs of a VM that has lost its node.
 
-    Its table caches, a host's reserve or a fault reported of every host must not keep it down.
+    Its table caches, a host's reserve, a lesser CPU or a fault reported of every host must not keep
+    it down.
     """
-    return need_of(vm, own, runs=runs, with_caches=False).tolerating()._replace(uses_reserve=True)
+    need = need_of(vm, own, runs=runs, with_caches=False)._replace(uses_reserve=True)
+    required = need.demands.features - need.cpu_flags
+    return need._replace(demands=need.demands._replace(features=required)).tolerating()
 
 
 def demands_to_recover(vm: Vm) -> Demands:
@@ -277,7 +293,9 @@ def decision_to_json(
 
     def drawbacks(host: Host) -> list[str]:
         path = [DETOUR] if source and has_detour(source, host) else []
-        return faults_breaking(host.faults, need.tolerated) + path
+        lacking = need.cpu_flags - host.features
+        cpu = [f"{BOOTS_WITHOUT} {describe_flags(lacking)}"] if lacking else []
+        return faults_breaking(host.faults, need.tolerated) + cpu + path
 
     best = decision.best_host
     return {

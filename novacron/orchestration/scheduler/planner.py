@@ -10,6 +10,7 @@ from novacron.orchestration.host.device_limits import created_by_member
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.hooks import Replaced
 from novacron.orchestration.host.mixed_releases import note_on_generation_id
+from novacron.orchestration.scheduler.cluster_cpu import note_on_cpu
 from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
 from novacron.orchestration.storage.images.fetcher import ImageFetcher, Source, with_references
 from novacron.orchestration.vms.blueprint import build_vm, outline_vm
@@ -17,6 +18,7 @@ from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.device_models import check_boot_disk, with_checked_boot_order
 from novacron.orchestration.vms.io_defaults import with_io_defaults
 from novacron.orchestration.vms.provisioner import CreatePlan
+from novacron.placement.default_cpu import NewCpu
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.devices.nic import check_queues_apply
@@ -85,11 +87,13 @@ class CreatePlanner:
         if is_catalog_name(request.image):  # Its size is unknown until it is downloaded.
             size = {"image": None, "disk_bytes": request.disk_bytes or MIB}
             request = request.model_copy(update=size)
+        cpu, _ = await self._resolver.cpu.choose(request.cpu_model)
         return await plan_vm(
             self._host,
             self._reservations,
             request,
             await self._resolver.machine_type(),
+            cpu=cpu,
             by_member=by_member,
             id=replaced.vm.id if replaced else "",
             shared_images=[*images.values()],
@@ -110,11 +114,15 @@ class CreatePlanner:
             is_supported = await self._admission.releases.all_support(IDENTITY_SPEC_VERSION)
             request = request.model_copy(update={"vmgenid": bool(is_supported)})
             note = note_on_generation_id(request.name) if is_supported is None else ""
+        cpu, is_sure = await self._resolver.cpu.choose(request.cpu_model)
+        if not is_sure:
+            note = "; ".join(filter(None, (note, note_on_cpu(request.name))))
         plan = await plan_vm(
             self._host,
             self._reservations,
             request,
             await self._resolver.machine_type(),
+            cpu=cpu,
             by_member=by_member,
             id=id,
             shared_images=shared_images,
@@ -150,12 +158,15 @@ async def plan_vm(
     request: ResolvedRequest,
     machine_type: str,
     *,
+    cpu: NewCpu | None = None,
     by_member: bool = False,
     id: str = "",
     shared_images: Sequence[Image] = (),
     is_here: bool = True,
 ) -> CreatePlan:
     """Build the VM's record with its disks and NICs, and check that they fit together."""
+    if cpu is not None:
+        request = request.model_copy(update={"cpu_model": cpu.cpu_model})
     if is_here:
         # A cordoned node says so, rather than probe its CPU and find fault with the request.
         host.admission.check_new(request.name, id)
@@ -167,6 +178,8 @@ async def plan_vm(
         unordered = request.model_copy(update={"after": ()})
         vm = build_vm(unordered, host.inventory, machine_type, id, shared_images)
         vm = vm.model_copy(update={"after": request.after})
+    if cpu is not None:
+        vm = vm.model_copy(update={"cpu_flags": cpu.cpu_flags, "paravirtual": cpu.paravirtual})
     vm = await host.admission.projects.without_implied_nic(vm, request)
     vm = with_checked_boot_order(await reservations.plan(vm, request))
     if by_member:

@@ -5,7 +5,6 @@ It changes nothing, so a dry run can use it.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Collection, Sequence
 from typing import NewType
 
@@ -18,12 +17,11 @@ from novacron.orchestration.host.relations import check_same_project
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HeldImage
 from novacron.orchestration.nodes.wiring import NodeServices
-from novacron.orchestration.scheduler.baseline import common_model, common_type
+from novacron.orchestration.scheduler.baseline import common_type
+from novacron.orchestration.scheduler.cluster_cpu import ClusterCpu
 from novacron.orchestration.storage.images.fetcher import ImageFetcher, with_references
 from novacron.tasks.references import pinned
-from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnavailableError
-from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
-from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS
+from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import NO_VM_ID
 from novacron.vm.storage.images.names import content_reference
 
@@ -44,6 +42,7 @@ class RequestResolver:
         self._neighbours = nodes.neighbours
         self._names = nodes.names
         self._fetcher = fetcher
+        self.cpu = ClusterCpu(host, context, nodes)
 
     async def for_any_node(
         self, request: CreateVm, neighbours: Sequence[Neighbour], replaced: Replaced | None = None
@@ -53,7 +52,7 @@ class RequestResolver:
         The result depends on the reports of *neighbours*, so it is outdated when they are.
         """
         request = await self._with_name_and_networks_checked(request, replaced)
-        model = await self.cpu_model(request.cpu_model, neighbours)
+        model = await self.cpu.for_request(request.cpu_model, neighbours)
         await self._check_unreported(request, neighbours)
         request = self._resolve_affinity(request, neighbours)
         request = await self._fetcher.resolve_catalog_name(request)
@@ -74,7 +73,7 @@ class RequestResolver:
         neighbours = await self._neighbours.query_changes(only=())
         request = await self._with_name_and_networks_checked(request, replaced)
         request = request if is_placed else self._resolve_affinity(request, ())
-        model = await self.cpu_model(request.cpu_model, neighbours)
+        model = await self.cpu.for_request(request.cpu_model, neighbours)
         request = await self._fetcher.resolve_catalog_name(request)
         return ResolvedRequest(request.model_copy(update={"cpu_model": model}))
 
@@ -95,24 +94,6 @@ class RequestResolver:
         """Return the newest machine type that all nodes have."""
         qemu = (await self._hypervisor.capabilities()).qemu
         return common_type(qemu, (one.host for one in self._neighbours.cached()))
-
-    async def cpu_model(self, requested: str | None, neighbours: Sequence[Neighbour]) -> str:
-        """Expand a CPU model to a form that every release accepts; the VM's node validates it."""
-        with contextlib.suppress(VmUnavailableError):
-            await self._hypervisor.probe_host()
-        model = common_model(
-            [await self._own.status(), *(one.host for one in neighbours)], requested
-        )
-        if len(model) > MAX_CPU_MODEL_CHARACTERS:
-            raise invalid_cpu_model_error(
-                str(requested),
-                f"the expanded model is longer than {MAX_CPU_MODEL_CHARACTERS} characters: {model}",
-            )
-        if requested is not None:
-            # The QEMU of another node may know a model that this one does not.
-            with contextlib.suppress(VmInvalidError, VmUnavailableError):
-                return normalize_model(model, await self._hypervisor.cpu_models())
-        return model
 
     async def _check_unreported(self, request: CreateVm, neighbours: Sequence[Neighbour]) -> None:
         """Raise VmUnresponsiveError if a silent node may have a VM that an affinity rule names.

@@ -24,11 +24,14 @@ from novacron.orchestration.scheduler.candidates import (
     host_of_neighbour,
     need_of,
 )
+from novacron.orchestration.scheduler.cluster_cpu import note_on_cpu
 from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
 from novacron.orchestration.storage.images.fetcher import ImageFetcher
+from novacron.orchestration.vms.cpu_model import EditWithCpu
 from novacron.orchestration.vms.lifetimes import LifetimePredictor, VmLifetime
 from novacron.pacing import clock
 from novacron.parsing.project_names import short_name
+from novacron.placement.default_cpu import NewCpu
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk, pci_amounts
 from novacron.placement.load import load_without
 from novacron.placement.rules import faults_breaking
@@ -53,6 +56,15 @@ class Ranking(Record):
     request: ResolvedRequest
     need: Need
     decision: PlacementDecision
+
+
+class Platform(Record):
+    """The hardware that the cluster chooses for an imported VM."""
+
+    cpu: NewCpu
+    machine_type: str
+    is_sure: bool = True
+    """Whether the releases of all nodes and paired sites were known."""
 
 
 class Scheduler:
@@ -221,24 +233,36 @@ class Scheduler:
         """Return the names of all nodes by id."""
         return {node.id: node.name for node in (self._neighbours.own, *self._peers.all_nodes())}
 
-    async def common_platform(self) -> tuple[str, str]:
-        """Return the best CPU model and machine type that all nodes have."""
-        model = await self._resolver.cpu_model(None, await self._neighbours.query_changes(only=()))
-        return model, await self._resolver.machine_type()
+    async def common_platform(self) -> Platform:
+        """Return the best CPU and machine type that all nodes have."""
+        await self._neighbours.query_changes(only=())
+        cpu, is_sure = await self._resolver.cpu.choose(None)
+        return Platform(cpu, await self._resolver.machine_type(), is_sure)
 
     async def edit(self, request: EditVm, caller: str = "") -> responses.Vm:
         """Edit a local VM, resolving its CPU model against all nodes."""
-        return await self._vms.edit(await self._with_cpu_model(request), caller)
+        request, is_sure = await self._with_cpu(request)
+        vm = await self._vms.edit(request, caller)
+        if not is_sure:
+            vm["notes"] = [*vm.get("notes", ()), note_on_cpu(vm["name"])]
+        return vm
 
     async def plan_edit(self, request: EditVm) -> Change:
-        return await self._vms.plan_edit(await self._with_cpu_model(request))
+        request, _ = await self._with_cpu(request)
+        return await self._vms.plan_edit(request)
 
-    async def _with_cpu_model(self, request: EditVm) -> EditVm:
+    async def _with_cpu(self, request: EditVm) -> tuple[EditVm, bool]:
+        """Also returns whether the releases of all nodes and sites were known."""
         if request.cpu_model is None:
-            return request
-        neighbours = await self._neighbours.query_changes(only=())
-        model = await self._resolver.cpu_model(request.cpu_model, neighbours)
-        return request.model_copy(update={"cpu_model": model})
+            return request, True
+        await self._neighbours.query_changes(only=())
+        cpu, is_sure = await self._resolver.cpu.choose(request.cpu_model)
+        vm = self._inventory.get(request.vm)
+        if request.cpu_model == vm.cpu_model and vm.paravirtual:
+            # A client that sends back what it has read must not cost the VM its flags.
+            cpu, is_sure = NewCpu(cpu.cpu_model, vm.cpu_flags, paravirtual=True), True
+        fields = dict(request) | cpu._asdict()
+        return EditWithCpu.model_construct(request.model_fields_set, **fields), is_sure
 
     async def plan(self, request: OfVm) -> responses.Placement:
         """Rank all nodes, including this one, as hosts for a local VM."""

@@ -18,6 +18,7 @@ from novacron.orchestration.host.costs import (
 from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.hooks import Hooks
+from novacron.orchestration.host.lesser_cpu import fitted_here, notes_on_boot
 from novacron.orchestration.storage.project_moves import (
     has_peer_vms,
     moved_into,
@@ -276,6 +277,7 @@ class VmImports:
         await self._admission.admit_stopped(vm)
         notes += pool.notes if isinstance(pool, PoolChoice) else ()
         notes += await notes_on_secure_boot(self._pools, vm)
+        notes += await notes_on_boot(self._hypervisor, vm, "this node")
         if faults := await self._admission.faults_for(vm):
             notes.append(f"{faults}; `novacron vm place {vm.name}` migrates it to a better node")
         before_start = await self._before_start(vm)
@@ -329,6 +331,7 @@ class VmImports:
 
     async def _before_start(self, vm: Vm) -> list[str]:
         needs = await self._admission.before_start(vm)
+        vm = await fitted_here(self._hypervisor, vm)
         try:
             # Admission leaves this to QEMU, and to a guest that does not boot without its level.
             await checked_cpu_model(self._hypervisor, vm.cpu_model or CPU_MODEL)

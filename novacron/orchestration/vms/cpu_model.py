@@ -6,12 +6,14 @@ import contextlib
 import logging
 from weakref import WeakKeyDictionary
 
+from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.host.cold_starts import next_cpu_model
+from novacron.orchestration.host.lesser_cpu import fitted_here
 from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
+from novacron.placement.default_cpu import describe_flags, flags_lost
 from novacron.placement.processors import (
     NAMED_LEVELS,
-    flag_values,
     level_of,
     prerequisites,
     repair_model,
@@ -21,7 +23,7 @@ from novacron.vm.devices.windows import HyperV
 from novacron.vm.errors import VmError, VmInvalidError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.command_line import CPU_MODEL
-from novacron.vm.qemu.cpu_models import normalize_model
+from novacron.vm.qemu.cpu_models import flag_values, normalize_model
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.features import GuestCpu, query_guest_cpu
 from novacron.vm.qemu.guest import Guest
@@ -31,6 +33,13 @@ log = logging.getLogger("novacron.vm")
 
 QUERY_SECONDS = hang_timeout(1.0)
 """How long a VM's view waits for QEMU, before it goes without the features that are missing."""
+
+
+class EditWithCpu(EditVm):
+    """An edit of the CPU model, with what the cluster adds to that. No caller can send one."""
+
+    cpu_flags: str = ""
+    paravirtual: bool = False
 
 
 class CpuWarnings:
@@ -46,6 +55,14 @@ class CpuWarnings:
         warnings = [_describe_repair(vm)]
         if guest is not None:
             running = await self._hypervisor.hardware(vm)
+            lost = flags_lost(vm, running)
+            if lost and vm.restart_needed:  # An edit may have added the others.
+                lost &= flags_lost(vm, await fitted_here(self._hypervisor, vm))
+            if lost:
+                warnings.append(
+                    f"the guest has booted on a host without {describe_flags(lost)}; it gets "
+                    "what it lacks at its next start on a host that has it"
+                )
             if unusable := await self._unusable_features(guest, running.cpu_model):
                 warnings.append(
                     f"the guest runs without {', '.join(unusable)}: this host lacks them, or the "

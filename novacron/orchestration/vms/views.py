@@ -16,6 +16,7 @@ from novacron.vm.devices.nic import nic_of
 from novacron.vm.networks.trunks import format_trunk
 from novacron.vm.qemu import loopback_guard, run_records
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
+from novacron.vm.qemu.cpu_flags import flags_of
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import QEMU_NIC_RING, SETTINGS
 from novacron.vm.spec import BackupChain, Image, Nic, Publish, SourceExport, Vm
@@ -151,6 +152,8 @@ def details(
         "guest_uuid": vm.uuid or vm.id,
         "generation_id": vm.generation_id if vm.vmgenid else None,
         "machine_type": vm.machine_type,
+        "cpu_flags": flags_of(vm),
+        "paravirtual": vm.paravirtual,
         "kernel": vm.kernel,
         "initrd": vm.initrd,
         "host_loopback_why": loopback_guard.why_open(vm, Path(directory)) if guest else "",

@@ -196,6 +196,7 @@ RULES: dict[str, Rule] = {
     "node.remove": Rule(Role.OPERATOR, changes=True),
     "node.address.set": Rule(Role.ADMIN, changes=True),
     "node.address.remove": Rule(Role.ADMIN, changes=True),
+    "cluster.cpu.set": Rule(Role.ADMIN, changes=True),
     "cluster.data_network.set": Rule(Role.ADMIN, changes=True),
     "cluster.data_network.remove": Rule(Role.ADMIN, changes=True),
     # Like the audit log, it names people and their addresses.

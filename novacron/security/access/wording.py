@@ -44,6 +44,7 @@ ACTIVITIES: Final = {
     "certificate.revoke": "revoking a node's certificate",
     "cluster.backup": "backing up the cluster state",
     "cluster.balancing.set": "changing automatic balancing",
+    "cluster.cpu.set": "capping the default CPU",
     "cluster.data_network.remove": "removing the cluster's data network",
     "cluster.data_network.set": "setting the cluster's data network",
     "cluster.read": "reading the cluster's voters and quorum",

@@ -32,7 +32,7 @@ from novacron.vm.devices.onboard import OnboardDevices
 from novacron.vm.devices.passthrough import PciPassthrough
 from novacron.vm.devices.seed import CloudInitSeed
 from novacron.vm.devices.tpm import Tpm
-from novacron.vm.devices.windows import HyperV, LocalTimeClock
+from novacron.vm.devices.windows import HyperV, LocalTimeClock, NoHpet
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.qemu.command_line import FIRST_DEVICE_DESCRIPTOR, DeviceOptions
 from novacron.vm.settings import HardwareSettings
@@ -61,6 +61,8 @@ def devices_of(hardware: Hardware) -> Iterator[Device]:
         yield HyperV()
     if hardware.clock == "local" or (hardware.clock == "auto" and is_windows):
         yield LocalTimeClock()
+    if hardware.paravirtual:
+        yield NoHpet()
     yield OnboardDevices()
     if hardware.firmware == "uefi":
         yield Uefi(secure_boot=hardware.secure_boot)

@@ -12,7 +12,7 @@ from typing import Any
 
 from novacron.record import Record
 from novacron.units import KIB, MIB
-from novacron.vm.qemu import address_space, numa
+from novacron.vm.qemu import address_space, cpu_flags, numa
 from novacron.vm.qemu.allowances import TRANSLATED_CODE_BYTES
 from novacron.vm.spec import MEMORY_SLOTS, Hardware, Vm
 
@@ -87,7 +87,7 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
         ("uuid", vm.id),
         ("machine", ",".join(machine)),
         ("accel", TCG_OPTIONS if qemu.accelerator == "tcg" else qemu.accelerator),
-        ("cpu", (vm.cpu_model or CPU_MODEL) + address_space.cpu_properties(vm)),
+        ("cpu", cpu_option(vm, qemu.accelerator)),
         ("smp", _vcpu_layout(vm)),
         ("m", _memory_layout(vm, size)),
         ("object", _memory_backend(size, qemu) + numa.backend_options(qemu.numa_node)),
@@ -109,6 +109,12 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
     for name, value in options:
         line += [f"-{name}"] if value is None else [f"-{name}", value]
     return line
+
+
+def cpu_option(hardware: Hardware, accelerator: str) -> str:
+    """Return the value of ``-cpu``."""
+    model = cpu_flags.with_flags(hardware.cpu_model or CPU_MODEL, hardware, accelerator)
+    return model + address_space.cpu_properties(hardware)
 
 
 def built_in_cpus(hardware: Hardware) -> int:

@@ -39,6 +39,18 @@ def normalize_model(text: str, known: Collection[str]) -> str:
     return ",".join(parts)
 
 
+def flag_values(model: str) -> dict[str, str]:
+    """Return what *model* sets, by QEMU's names; ``on`` or ``off`` for a CPU feature."""
+    values = {}
+    parts = filter(None, model.lower().replace("_", "-").split(",")[1:])
+    # QEMU applies every +flag after the properties, and every -flag last.
+    for part in sorted(parts, key=lambda part: "+-".find(part[0])):
+        name, _, value = part.lstrip("+-").partition("=")
+        value = value or ("off" if part[0] == "-" else "on")
+        values[name] = {"yes": "on", "true": "on", "no": "off", "false": "off"}.get(value, value)
+    return values
+
+
 def invalid_cpu_model_error(text: str, why: str) -> VmInvalidError:
     return VmInvalidError(
         f"cannot use the CPU model {text}",

@@ -56,6 +56,8 @@ class CpuProbe:
         """The results of :meth:`probe` by its arguments, each with the time when it expires."""
         self.host_features: frozenset[str] = frozenset()
         """KVM's CPU features, by QEMU's names; empty if unknown or without KVM."""
+        self.vendor = ""
+        """As CPUID names it; empty like :attr:`host_features`."""
         self.problem = ""
         """Why the last host probe failed, if it did."""
 
@@ -74,6 +76,7 @@ class CpuProbe:
                 self.host_features, self.problem = frozenset(), str(exc)
             else:
                 self.host_features, self.problem, self._probed_qemu = cpu.features, "", qemu
+                self.vendor = cpu.vendor
 
     async def probe(self, qemu: Qemu, accelerator: str, machine_type: str, model: str) -> GuestCpu:
         """Return the CPU that a guest with *model* would get on this host.

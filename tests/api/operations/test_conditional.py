@@ -60,7 +60,7 @@ _REFUSING = {
     "concerns a node or many resources": """
         node.join node.remove node.cordon node.uncordon node.drain node.undrain node.address.set
         node.address.remove cluster.shutdown cluster.shutdown.cancel cluster.rebalance
-        cluster.balancing.set cluster.recover cluster.restore site.test site.switch site.promote site.migrate
+        cluster.balancing.set cluster.cpu.set cluster.recover cluster.restore site.test site.switch site.promote site.migrate
         pool.give_up pool.accept pool.add_lvm pool.grow pool.unlock pool.restore pool.adopt""",
     "holds the VM only for its last step": "backup.replace vm.import.cancel",
     "only replaces credentials": """

@@ -93,7 +93,7 @@ ELSEWHERE = {
 NEED_A_PEER = {
     *(f"transfer.{verb}" for verb in ("start", "read", "limit", "pause", "resume", "cancel")),
     *("vm.migrate", "vm.migrate.plan", "cluster.rebalance", "cluster.rebalance.plan"),
-    *("cluster.balancing.read", "cluster.balancing.set"),
+    *("cluster.balancing.read", "cluster.balancing.set", "cluster.cpu.read", "cluster.cpu.set"),
     *("cluster.shutdown", "cluster.shutdown.plan", "cluster.shutdown.cancel"),
     *("node.drain", "node.drain.plan", "node.undrain", "node.remove"),
     *("vm.recover", "vm.name.release", "replica.clone", "replica.delete"),
@@ -489,6 +489,8 @@ async def moves(call: Rest, pair: Pair) -> None:
     await call("cluster.rebalance.plan")
     await call("cluster.balancing.set", enabled=False)
     await call("cluster.balancing.read")
+    await call("cluster.cpu.set", cap="")
+    await call("cluster.cpu.read")
     for name in ("cluster.rebalance", "node.drain", "node.undrain"):
         await call.task(name)
     await call.fails("replica.clone", "vm.not_found", replica="web", name="copy")

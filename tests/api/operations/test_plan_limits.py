@@ -34,7 +34,7 @@ WITHOUT_A_PLAN = {
     "has a dry run of its own": """
         backup.restore_all cluster.restore cluster.shutdown site.promote source.import""",
     "is about hosts and their links, and ends no promise": """
-        cluster.balancing. cluster.data_network. node.address. node.uncordon""",
+        cluster.balancing. cluster.cpu. cluster.data_network. node.address. node.uncordon""",
     "takes back a drain": "node.undrain",
     "repairs what has failed": "cluster.recover pool.unlock",
     "is refused without `force`, with the danger, if it may lose data": "pool.restore",

@@ -19,9 +19,9 @@ from novacron.orchestration.availability.drains.requests import DrainNode, Rebal
 from novacron.orchestration.frame.requests import CreateVm, DeleteVm, EditVm, OfVm, WatchTask
 from novacron.orchestration.nodes.forwarder import PeerUnansweredError
 from novacron.orchestration.nodes.status import HostStatus, PoolSpace
-from novacron.orchestration.scheduler.baseline import common_model
+from novacron.orchestration.scheduler.baseline import shared_features
 from novacron.orchestration.scheduler.candidates import build_fleet, host_of, need_of
-from novacron.placement.processors import BASE, LEVELS, highest_model
+from novacron.placement.processors import AUTO, BASE, LEVELS, expand_model
 from novacron.security import Principal, Role
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError
 from novacron.vm.spec import Disk, Vm
@@ -328,15 +328,15 @@ async def test_a_machine_for_a_named_node_sees_the_common_processor_too(pair, mo
     await a.tasks.wait_ended(
         (await a.vm_creation.create(wanted, "ann", ANN, here=True))["task"]["id"]
     )
-    assert vm_named(a.inventory, "db").cpu_model == highest_model([set(LEVELS[1])])
+    assert vm_named(a.inventory, "db").cpu_model == expand_model(AUTO, [set(LEVELS[1])])
 
 
 def test_new_machines_see_a_processor_that_all_hosts_have():
     new = HostStatus("a", "a", "0.2.0", accelerator="kvm", cpu_features=LEVELS[0])
     old = new._replace(cpu_features=LEVELS[1])
-    assert common_model([new, old]) == highest_model([set(LEVELS[1])])
+    assert expand_model(AUTO, [shared_features([new, old])]) == expand_model(AUTO, [set(LEVELS[1])])
     for unsure in (None, new._replace(accelerator="tcg"), new._replace(accelerator="")):
-        assert common_model([new, unsure]) == BASE
+        assert expand_model(AUTO, [shared_features([new, unsure])]) == BASE
 
 
 @pytest.mark.parametrize(("shared", "best"), [(False, "b"), (True, "a")])

@@ -5,12 +5,12 @@ import pytest
 from novacron.orchestration.frame.requests import EditVm, OfVm, RestartVm, StopVm
 from novacron.orchestration.nodes.status import HostStatus, read_host
 from novacron.orchestration.scheduler.baseline import (
-    common_model,
     common_type,
     possible_features,
+    shared_features,
 )
 from novacron.orchestration.storage.requests import CloneVm
-from novacron.placement.processors import BASE, LEVELS, features
+from novacron.placement.processors import AUTO, BASE, LEVELS, expand_model, features
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.qemu.installation import Qemu
@@ -48,9 +48,9 @@ def test_nodes_that_tell_less_get_the_careful_guess():
     earlier = HostStatus("a", "a", "0.2.0", accelerator="kvm", cpu_features=[*V4, "ssbd"])
     current = earlier._replace(kvm_features=[*V3, "ssbd"], machine_types=qemu.machine_types)
     without_qemu = HostStatus("c", "c", "0.2.0", has_qemu=False)
-    assert features(common_model([current, without_qemu])) == V3 | {"ssbd"}
-    assert features(common_model([current, earlier])) == V3
-    assert common_model([without_qemu]) == BASE
+    assert features(expand_model(AUTO, [shared_features([current, without_qemu])])) == V3 | {"ssbd"}
+    assert features(expand_model(AUTO, [shared_features([current, earlier])])) == V3
+    assert expand_model(AUTO, [shared_features([without_qemu])]) == BASE
     assert common_type(qemu, [current, without_qemu]) == "pc-i440fx-7.2"
     assert common_type(qemu, [earlier]) == common_type(qemu, [None]) == "pc-i440fx-6.2"
     # Not knowing is no reason to keep a VM away; knowing is.

@@ -37,10 +37,24 @@ def older_qemu(directory):
 
 def kvm_qemu(directory, features):
     """One whose probe finds a KVM that offers *features*."""
+    return stand_in(directory, f'*"-accel kvm"*) {_probe_reply(features)} ;;')
+
+
+def emulating_kvm_qemu(directory, features):
+    """One whose host has *features*, and which emulates every guest that it should run in KVM."""
+    return stand_in(
+        directory,
+        f'*"-cpu host"*) {_probe_reply(features)} ;;\n'
+        '*"-accel kvm"*) for one; do [ "$one" = kvm ] && one=tcg; words+=("$one"); done\n'
+        f'exec {REAL} "${{words[@]}}" ;;',
+    )
+
+
+def _probe_reply(features):
     props = {"vendor": "GenuineIntel", "family": 6, "avx512f": False} | dict.fromkeys(
         features, True
     )
     results = [{"model": {"name": "base", "props": props}}, "GenuineIntel", [], []]
     replies = [{"QMP": {}}, {"return": {}}, *({"return": one, "id": "x"} for one in results)]
     text = "\r\n".join(map(json.dumps, replies))
-    return stand_in(directory, f'*"-accel kvm"*) echo {shlex.quote(text)} >&4 ;;')
+    return f"echo {shlex.quote(text)} >&4"

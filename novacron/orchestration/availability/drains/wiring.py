@@ -52,7 +52,7 @@ class DrainServices(FeatureServices):
         )
         self.load_meter = LoadMeter(host, context)
         self.balancing_source = source = BalancingSource(
-            host, context, self.load_meter, migration.source, nodes.departures, audit
+            host, context, self.load_meter, migration.source, nodes, audit
         )
         reader = LayoutReader(nodes, context.peers, source)
         self.room_finder = RoomFinder(nodes, reader, context.settings.fill_to)

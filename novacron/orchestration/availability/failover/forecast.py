@@ -26,6 +26,7 @@ from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.vm_catalog.records import VmRecord
 from novacron.orchestration.nodes.vm_list import RUNNING_STATES
 from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.scheduler.baseline import describe_lack
 from novacron.orchestration.scheduler.candidates import (
     build_fleet,
     demands_of,
@@ -34,12 +35,14 @@ from novacron.orchestration.scheduler.candidates import (
     need_of_listed,
 )
 from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
+from novacron.placement.default_cpu import optional_flags
 from novacron.placement.hosts import ANYWHERE, Need
 from novacron.placement.hosts import Host as Candidate
 from novacron.placement.rules import faults_breaking, why_unfit
 from novacron.record import Record
 from novacron.units import VmId
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.store import image_file
 
@@ -187,7 +190,8 @@ class FailoverForecast:
         found = {}
         for vm in sorted(vms, key=lambda vm: vm["id"]):
             await trio.lowlevel.checkpoint()
-            id, runs, need = vm["id"], vm.get("wanted") == "running", self._need_of(vm)
+            id, runs, spec = vm["id"], vm.get("wanted") == "running", self._spec_of(vm["id"])
+            need = self._need_of(vm, spec)
             needed_ports = self._host_ports([vm] if runs else [])
             if vm.get("replica") and not runs:
                 found[id] = FailoverOutcome(why=STOPPED_REPLICA)
@@ -219,6 +223,9 @@ class FailoverForecast:
                 ports[target] |= needed_ports
                 faults = hosts.hosts[hosts.host_index(target)].faults
                 drawbacks = faults_breaking(faults, need.tolerated)
+                if spec is not None:
+                    status = next(one.status for one in able if one.status.id == target)
+                    drawbacks += describe_lack(status, spec)
                 found[id] = FailoverOutcome(node=names[target], drawback="; ".join(drawbacks))
             else:
                 why = "; ".join(sorted(f"{names[node]}: {why}" for node, why in reasons.items()))
@@ -226,12 +233,17 @@ class FailoverForecast:
                 found[id] = FailoverOutcome(why=why or f"{subject} is up")
         return found
 
-    def _need_of(self, vm: responses.VmSummary) -> Need:
-        demands = None
-        if record := self._catalog.view().get(vm["id"]):
+    def _spec_of(self, id: VmId) -> Vm | None:
+        if record := self._catalog.view().get(id):
             with contextlib.suppress(VmUnavailableError):
-                demands = demands_of(record.vm())
-        need = need_of_listed(vm, demands).tolerating()._replace(uses_reserve=True)
+                return record.vm()
+        return None
+
+    def _need_of(self, vm: responses.VmSummary, spec: Vm | None) -> Need:
+        need = need_of_listed(vm, spec and demands_of(spec)).tolerating()
+        need = need._replace(
+            uses_reserve=True, cpu_flags=optional_flags(spec) if spec else frozenset()
+        )
         if vm.get("wanted") != "running":
             need = need._replace(amounts=dict.fromkeys(need.amounts, 0))
         return need

@@ -25,6 +25,7 @@ from novacron.orchestration.host.promises import FailoverOutcome, PlacedVm, Prom
 from novacron.orchestration.nodes.neighbours import POLL_INTERVAL_SECONDS, Neighbour
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.scheduler.baseline import describe_lack, flags_lacking
 from novacron.orchestration.scheduler.candidates import demands_to_recover, host_of, need_to_recover
 from novacron.pacing import clock
 from novacron.parsing.text import format_span
@@ -148,7 +149,7 @@ class FailoverPromises:
         holder = holder if spec.replicate_seconds and holder != vm.node_name else None
         rivals = [*(scene.related(spec, name) for name in spec.away_from), *scene.avoiding(spec)]
         shunned = {one.node: one.spec.name for one in rivals if one and not spec.replicate_seconds}
-        able, reasons, last_resort = [], [], None
+        able, lesser, reasons, last_resort = [], [], [], None
         need = need_to_recover(spec, HostStatus("", "", ""), runs=spec.wanted == "running")
         for one in self._nodes_with_own(scene, spec):
             id, name = one.node.id, one.node.name
@@ -158,7 +159,11 @@ class FailoverPromises:
             if why := why or self._why_excluded(scene, one, spec, need):
                 reasons.append(f"{name}: {why}")
             elif one.host and (faults := faults_breaking(one.host.faults, need.tolerated)):
-                last_resort = last_resort or FailoverOutcome(name, drawback="; ".join(faults))
+                drawback = "; ".join(faults + describe_lack(one.host, spec))
+                last_resort = last_resort or FailoverOutcome(name, drawback=drawback)
+            elif one.host and (lacking := flags_lacking(one.host, spec)):
+                [drawback] = describe_lack(one.host, spec)
+                lesser.append((len(lacking), name, drawback))
             else:
                 able.append(name)
             if len(able) > MAX_NAMED_NODES:
@@ -166,6 +171,9 @@ class FailoverPromises:
                 break
         if able:
             return FailoverOutcome(" or ".join(filter(None, (", ".join(able[:-1]), able[-1]))))
+        if lesser:
+            _, name, drawback = min(lesser)
+            return FailoverOutcome(name, drawback=drawback)
         if last_resort:
             return last_resort
         if len(reasons) > MAX_NAMED_NODES:

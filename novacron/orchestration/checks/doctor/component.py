@@ -11,6 +11,7 @@ from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.networks.component import GuestNetworks
+from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.projects.component import Projects
 from novacron.orchestration.sites.pairing.component import SitePairing
 from novacron.orchestration.storage.lvm.component import Lvm
@@ -37,6 +38,7 @@ class HostDoctor(Feature["DoctorServices"]):
         security: Security | None,
         dwcp: Dwcp | None,
         lvm: Lvm | None,
+        nodes: Nodes | None,
     ) -> None:
         super().__init__(orchestration)
         self._networks = networks
@@ -44,6 +46,7 @@ class HostDoctor(Feature["DoctorServices"]):
         self._projects = projects
         self._sites = sites
         self._lvm = lvm
+        self._nodes = nodes
         self._network, self._security, self._dwcp = network, security, dwcp
         self._reserve = resources.reserve
 
@@ -64,4 +67,5 @@ class HostDoctor(Feature["DoctorServices"]):
             self._sites,
             probe,
             self._lvm,
+            self._nodes,
         )

@@ -11,6 +11,7 @@ from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.checks.doctor.api_certificate import check_api_certificate
 from novacron.orchestration.checks.doctor.backup_targets import target_checks
 from novacron.orchestration.checks.doctor.confinement import check_running_vms
+from novacron.orchestration.checks.doctor.cpu import check_cpus
 from novacron.orchestration.checks.doctor.disk import check_disk
 from novacron.orchestration.checks.doctor.disk_errors import check_disk_errors
 from novacron.orchestration.checks.doctor.memory import check_memory_reserve
@@ -32,6 +33,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.nodes.addresses.probe import PathProbe
 from novacron.orchestration.nodes.addresses.second_address import SecondAddress
+from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.projects.component import Projects
 from novacron.orchestration.sites.pairing.component import SitePairing
 from novacron.orchestration.storage.lvm.component import Lvm
@@ -55,12 +57,14 @@ class DoctorServices(FeatureServices):
         sites: SitePairing | None,
         paths: PathProbe | None,
         lvm: Lvm | None,
+        nodes: Nodes | None,
     ) -> None:
         self.paths = paths
         """None on a node without the network component."""
         self.second_address = SecondAddress(paths) if paths else None
         self._sites = sites
         self._lvm = lvm
+        self._nodes = nodes
         self._projects = projects
         self._cluster = context.cluster
         self._reserve = reserve
@@ -86,6 +90,8 @@ class DoctorServices(FeatureServices):
             targets = {**targets, **site_checks(sites.administration)}
         if lvm := await _to_check(self._lvm):
             targets = {**targets, **volume_group_checks(lvm, self._host.pools.given_up)}
+        if nodes := await _to_check(self._nodes):
+            targets = {**targets, "cpu": partial(check_cpus, self._host, nodes, self._cluster)}
         if certificate is not None:
             targets = {**targets, "api-certificate": partial(check_api_certificate, certificate)}
         return await self._doctor.run_host_checks(timeout_seconds, targets)

@@ -25,6 +25,7 @@ from novacron.orchestration.imports.sources.records import Import, Source, origi
 from novacron.orchestration.imports.sources.requests import ImportFromSource
 from novacron.orchestration.networks.records import NETWORKS, NICS
 from novacron.orchestration.nodes.vm_catalog.records import VMS
+from novacron.orchestration.scheduler.service import Platform
 from novacron.orchestration.vms.live_copies.overlays import check_pools
 from novacron.parsing.project_names import DEFAULT_PROJECT, in_project, project_of, with_suffix
 from novacron.parsing.text import format_size
@@ -139,7 +140,7 @@ class Planner:
                     await self._build(plan, plan.original.foreign, request, platform)
 
     async def _build(
-        self, plan: Plan, whole: ForeignVm, request: ImportFromSource, platform: tuple[str, str]
+        self, plan: Plan, whole: ForeignVm, request: ImportFromSource, platform: Platform
     ) -> None:
         project = project_of(request.name) if request.name else request.project or DEFAULT_PROJECT
         name = request.name

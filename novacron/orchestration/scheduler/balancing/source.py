@@ -14,7 +14,7 @@ from novacron.orchestration.migration.harms import why_on_last_link
 from novacron.orchestration.migration.records import Settle, Terms
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
-from novacron.orchestration.nodes.departures import Departures
+from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.scheduler.balancing.calls import (
     CHECK_MOVE,
     READ_FACTS,
@@ -37,7 +37,8 @@ from novacron.orchestration.scheduler.balancing.records import (
     Balancing,
     balancing_of,
 )
-from novacron.orchestration.scheduler.candidates import demands_of
+from novacron.orchestration.scheduler.baseline import shared_features
+from novacron.orchestration.scheduler.candidates import demands_of, flags_in_use
 from novacron.pacing import clock
 from novacron.security import AuditLog
 from novacron.tasks.queue import TASK_IDS, Task
@@ -58,7 +59,7 @@ class BalancingSource:
         context: NodeContext,
         meter: LoadMeter,
         migration: MigrationSource,
-        departures: Departures,
+        nodes: NodeServices,
         audit: AuditLog | None,
     ) -> None:
         self._host = host
@@ -67,7 +68,8 @@ class BalancingSource:
         self._peers = context.peers
         self._meter = meter
         self._migration = migration
-        self._departures = departures
+        self._nodes = nodes
+        self._departures = nodes.departures
         self._audit = audit
         self._starting: set[str] = set()
         READ_FACTS.serve(context.peers, self.facts)
@@ -79,9 +81,16 @@ class BalancingSource:
         settings, now = balancing_of(self._cluster), clock.wall()
         holds, (_, loads) = Holds(self._host, settings), self._meter.report()
         shared = {pool.name for pool in self._host.pools.all() if pool.shared}
+        own = self._nodes.own.last_status or await self._nodes.own.status()
+        everywhere = shared_features(
+            one.host for one in self._nodes.neighbours.cached() if one.host
+        )
         vms, resident_bytes = {}, self._meter.resident_bytes()
         for vm in self._host.power.running():
             disks = [disk for disk in vm.disks if disk.kind == "disk"]
+            demands = demands_of(vm)
+            # Dozens of flags that rule out no host would swell the response.
+            needed = demands.features | (flags_in_use(vm, own) - everywhere)
             vms[vm.id] = VmFacts(
                 load=loads.get(vm.id),
                 resident_bytes=resident_bytes.get(vm.id),
@@ -92,7 +101,7 @@ class BalancingSource:
                 hold=holds.why_held(vm),
                 pools=tuple(sorted({vm.pool, *(disk.pool for disk in disks)})),
                 local_disk_bytes=sum(one.size_bytes for one in disks if one.pool not in shared),
-                demands=VmDemands(**demands_of(vm)._asdict()),
+                demands=VmDemands(**demands._replace(features=needed)._asdict()),
             )
         tasks = {task.kind for task in self._host.tasks.unfinished() if task.state not in ENDED}
         links = {node.id: why_on_last_link(self._peers, node) for node in self._peers.all_nodes()}

@@ -17,6 +17,7 @@ from novacron.orchestration.frame.records.primaries import PRIMARIES
 from novacron.orchestration.frame.records.projects import PROJECTS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.lesser_cpu import is_note_on_boot, notes_on_boot
 from novacron.orchestration.networks.promises import published_ports
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.networks.requests import CreateNetwork
@@ -205,7 +206,7 @@ class Inspector:
         steps: NodeSteps,
         overflow: Overflow,
     ) -> None:
-        self._host, self._cluster = host, context.cluster
+        self._host, self._cluster, self._own = host, context.cluster, context.own
         self._copies, self._steps, self._overflow = copies, steps, overflow
         INSPECT.serve(context.peers, self._inspect_here)
         LABELS.serve(context.peers, self._labels_here)
@@ -281,7 +282,10 @@ class Inspector:
                 notes = (*one.notes, stays) if one.faults else one.notes
                 return one.model_copy(update={"crowding": why, "notes": notes})
             changes = {"start_on": node.id, "start_on_name": node.name, "crowding": ""}
-            return one.model_copy(update=changes)
+            notes = tuple(note for note in one.notes if not is_note_on_boot(note, one.node_name))
+            if one.machine is not None:
+                notes += tuple(self._overflow.notes_on_boot(one.machine, node))
+            return one.model_copy(update={**changes, "notes": notes})
 
         return [*map(placed, found)]
 
@@ -327,6 +331,7 @@ class Inspector:
             admission.projects.reserving(present, f"cannot accept {vm.name}")
         )
         notes += await self._notes_on_space(source, round, vm, space)
+        notes += await notes_on_boot(self._host.hypervisor, vm, self._own.name)
         runs = source.ran if request.running is None else vm.id in request.running
         # Without its size: another node can make up for that.
         obstacles = await admission.before_start(

@@ -8,6 +8,7 @@ from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.scheduler.baseline import describe_lack
 from novacron.orchestration.scheduler.candidates import (
     build_fleet,
     demands_of,
@@ -63,6 +64,15 @@ class Overflow:
                 fleet.add_vm(need, fleet.host_index(best.id))
                 found[vm.id] = Node(best.id, best.name)
         return found
+
+    def notes_on_boot(self, vm: Vm, node: Node) -> list[str]:
+        """Return which CPU flags *vm* lacks on the *node* that :meth:`place` has chosen."""
+        hosts = (
+            self._nodes.own.last_status,
+            *(one.host for one in self._nodes.neighbours.cached()),
+        )
+        host = next((one for one in hosts if one and one.id == node.id), None)
+        return [f"on {node.name} {lack}" for lack in describe_lack(host, vm)]
 
     async def move(self, vm: Vm, node: str) -> None:
         """Migrate a stopped VM, which copies only its local disks. Raises NovaCronError."""

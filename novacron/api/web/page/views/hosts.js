@@ -7,6 +7,7 @@ import { count } from "../parts/format.js";
 import { administersCluster, cancelShutdownButton, clusterActions, clusterBackupButton, nodeLinks, shutdownButton } from "../parts/host-actions.js";
 import { dataNetworkCard } from "../parts/host-addresses.js";
 import { balancingCard } from "../parts/host-balancing.js";
+import { defaultCpuCard } from "../parts/host-cpu.js";
 import { Listing } from "../parts/table.js";
 import { card, grid, heading, link, note, row } from "../parts/widgets.js";
 
@@ -37,12 +38,12 @@ export default () => {
   const listing = new Listing("hosts", COLUMNS, "Node");
   return {
     title: "Hosts",
-    load: () => Promise.all([get("/cluster/nodes"), getOptional("/cluster/data-network"), getOptional("/cluster/balancing")]),
-    render: ([{ nodes }, dataNetwork, balancing]) => [
+    load: () => Promise.all([get("/cluster/nodes"), getOptional("/cluster/data-network"), getOptional("/cluster/balancing"), getOptional("/cluster/cpu")]),
+    render: ([{ nodes }, dataNetwork, balancing, cpu]) => [
       heading("Hosts", clusterActions()),
       listing.render(nodes, "No nodes."),
       balancingCard(balancing),
-      grid(dataNetworkCard(dataNetwork), administersCluster() && administration()),
+      grid(dataNetworkCard(dataNetwork), defaultCpuCard(cpu), administersCluster() && administration()),
     ],
   };
 };
