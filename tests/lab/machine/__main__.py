@@ -27,7 +27,8 @@ CHECKOUT = Path(__file__).resolve().parents[3]
 TESTS = "tests/lab/guest"
 IOMMU_TESTS = f"{TESTS}/pci_passthrough.py"
 NUMA_TESTS = f"{TESTS}/numa_nodes.py"
-CLUSTER_TESTS = (NUMA_TESTS, f"{TESTS}/networks_on_nodes.py", f"{TESTS}/nfs_lost_locks.py")
+KVM_TESTS = f"{TESTS}/paravirtual_cpu.py"
+CLUSTER_TESTS = (NUMA_TESTS, KVM_TESTS, f"{TESTS}/networks_on_nodes.py", f"{TESTS}/nfs_lost_locks.py")
 
 TEST_SECONDS = 600
 """For one test: a Python that imports half the node takes 15 s under emulation, and two of them on
@@ -61,6 +62,7 @@ def main(arguments: list[str]) -> int:
                 script,
                 iommu=any(IOMMU_TESTS in one for one in arguments),
                 numa=any(NUMA_TESTS in one for one in arguments),
+                kvm=any(KVM_TESTS in one for one in arguments),
                 cluster=any(file in one for file in CLUSTER_TESTS for one in arguments),
             ),
             _environment(laboratory, Path(folder)),

@@ -14,6 +14,9 @@ CPUS = 2
 CPU_MODEL = "Westmere"
 """What newer ones have to be quick (AVX, fast strings, five levels of pages) is slow to emulate."""
 
+KVM_CPU_MODEL = "Westmere,vendor=AuthenticAMD,+svm,+npt,xlevel=0x8000000a,+erms,+smep,+rdtscp"
+"""The emulator has only AMD's virtualisation. The last flags are for a VM's default CPU to find."""
+
 STATUS_BASE = 100
 """Added to pytest's exit status, so that a status of the boot's own tools is not taken for one."""
 
@@ -97,11 +100,12 @@ def boot_command(
     iommu: bool = False,
     cluster: bool = False,
     numa: bool = False,
+    kvm: bool = False,
 ) -> list[str]:
     """The arguments that boot the guest, which runs the shell *script* and ends.
 
     Standard output is then the script's, standard error the guest's console. *cluster* is for
-    tests that run whole nodes.
+    tests that run whole nodes, and *kvm* for those whose VMs use the guest kernel's KVM.
     """
     # No KVM: behaviour is what is tested, and nested virtualisation that opens but stalls is common
     # on hosted machines. An oops means that nothing the guest says afterwards can be relied on.
@@ -130,7 +134,7 @@ def boot_command(
         *("--memory", MEMORY),
         "--verbose",
         *("--append", append),
-        f"--qemu-opts=-cpu {CPU_MODEL} -virtfs {share}{devices}",
+        f"--qemu-opts=-cpu {KVM_CPU_MODEL if kvm else CPU_MODEL} -virtfs {share}{devices}",
         *("--exec", f"sh {shlex.quote(str(script))}"),
     ]
 

@@ -46,13 +46,14 @@ PROMOTE = "site-copies/promote"
 
 
 @asynccontextmanager
-async def all_paired(root, *names, with_bulk=""):
+async def all_paired(root, *names, with_bulk="", settings=None):
     """Yield a node for each site. The site *with_bulk* has a second pool, which it does not grant."""
     async with site_nodes(root, *names, settings=SETTINGS) as nodes:
         (root / "bulk").mkdir()
         for node in nodes:
             if node.name == with_bulk:
                 node.settings["vm.pools"] = {"bulk": str(root / "bulk")}
+            node.settings.update((settings or {}).get(node.name, {}))
             await node.start()
         for first, second in combinations(nodes, 2):
             token = (await second.call("POST", "sites", name=first.name, **GRANTS))["token"]
