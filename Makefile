@@ -99,6 +99,7 @@ test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs, NFS and 
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/pci_passthrough.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/large_disks.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/numa_nodes.py)
+	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/paravirtual_cpu.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/networks_on_nodes.py -s)
 	@$(if $(ARGS),,$(install_nfs))
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_clients.py)

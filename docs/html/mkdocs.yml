@@ -54,6 +54,7 @@ nav:
       - guide/growing.md
       - guide/large-vms.md
       - guide/guest-speed.md
+      - guide/cpu-models.md
       - guide/importing.md
       - guide/apply.md
       - guide/opentofu.md

@@ -13,7 +13,7 @@ from novacron.vm.qemu.cpu_flags import PARAVIRTUAL
 from novacron.vm.qemu.features import query_guest_cpu
 from tests.orchestration.conftest import hosts as hosts
 from tests.orchestration.migration.test_migrations import move
-from tests.orchestration.qemu_host import MIB, answering, bring, ended, shell, until
+from tests.orchestration.qemu_host import MIB, answering, bring, shell, until
 from tests.vm_names import vm_named
 
 MESSAGES = ("PV spinlocks enabled", "pv remote TLB flush", "PV IPIs", "PV sched yield")
@@ -37,7 +37,8 @@ async def test_linux_uses_the_paravirtual_features_and_migrates_with_them(hosts)
         request = CreateVm(name="web", cpus=2, memory_bytes=192 * MIB, **boot)
         operator = Principal("token", "ann", Role.OPERATOR)
         started = await a.vm_creation.create(request, "test", operator, here=True)
-        await ended(a, a.tasks.get(started["task"]["id"]))
+        task = await a.tasks.wait_ended(started["task"]["id"])
+        assert task.state == "done", task.error
         vm = vm_named(a.inventory, "web")
         assert {"erms", "smep", "rdtscp"} <= set(vm.cpu_flags.split(","))
         await answering(a)

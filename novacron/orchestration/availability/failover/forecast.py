@@ -240,7 +240,7 @@ class FailoverForecast:
         return None
 
     def _need_of(self, vm: responses.VmSummary, spec: Vm | None) -> Need:
-        need = need_of_listed(vm, spec and demands_of(spec)).tolerating()
+        need = need_of_listed(vm, demands_of(spec) if spec else None).tolerating()
         need = need._replace(
             uses_reserve=True, cpu_flags=optional_flags(spec) if spec else frozenset()
         )
