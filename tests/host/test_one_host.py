@@ -284,7 +284,8 @@ def test_a_vms_qemu_and_swtpm_reach_nothing_of_its_neighbour(host: Host) -> None
         report = host.path(f"{own}/{name}.report").read_text()
         assert not_ending_in("refused", attempts, report) == {}, name
     guests.wait_for_counting(host, "other")
-    assert {"confinement", "running-vms"} <= host.passed_checks()
+    assert {"confinement", "running-vms", "cpu"} <= host.passed_checks()
+    assert host.json("cluster cpu")["cap"] is None
 
     # The control: the same user, and the run directories as open as earlier releases had them.
     as_qemu = "setpriv --reuid novacron-vm --regid novacron --clear-groups"

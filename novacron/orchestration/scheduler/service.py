@@ -258,9 +258,9 @@ class Scheduler:
         await self._neighbours.query_changes(only=())
         cpu, is_sure = await self._resolver.cpu.choose(request.cpu_model)
         vm = self._inventory.get(request.vm)
-        if request.cpu_model == vm.cpu_model and vm.paravirtual:
+        if request.cpu_model == vm.cpu_model and (vm.cpu_flags or not is_sure):
             # A client that sends back what it has read must not cost the VM its flags.
-            cpu, is_sure = NewCpu(cpu.cpu_model, vm.cpu_flags, paravirtual=True), True
+            cpu, is_sure = NewCpu(cpu.cpu_model, vm.cpu_flags, vm.paravirtual), True
         fields = dict(request) | cpu._asdict()
         return EditWithCpu.model_construct(request.model_fields_set, **fields), is_sure
 

@@ -97,6 +97,7 @@ def test_a_guest_runs_under_kvm_with_limits(host: EmulatedHost) -> None:
     wait_for(lambda: cgroup_value(host, pid, "memory.swap.max") == "0", "the limit for swap")
     # A single node gives the best model too, with the mitigation that the emulated CPU has.
     assert {"+avx2", "+virt-ssbd"} <= set(host.json("vm show web")["cpu_model"].split(","))
+    assert {"smep", "rdtscp"} <= set(host.json("vm show web")["cpu_flags"])
 
 
 def test_the_doctor_finds_kvm(host: EmulatedHost) -> None:
@@ -146,7 +147,9 @@ def test_it_migrates_live_and_back(host: EmulatedHost) -> None:
             raise
         assert uses_kvm(host)
         # A guest that had booted again would count on from its disk as well, after its BIOS.
-        assert "-incoming" in host.run("pgrep --list-full qemu-system")
+        line = host.run("pgrep --list-full qemu-system")
+        assert "-incoming" in line
+        assert "kvm-pv-unhalt=on" in line
 
 
 def test_the_launcher_is_reloaded_and_restarted_under_cgroup_controllers(

@@ -28,7 +28,12 @@ TESTS = "tests/lab/guest"
 IOMMU_TESTS = f"{TESTS}/pci_passthrough.py"
 NUMA_TESTS = f"{TESTS}/numa_nodes.py"
 KVM_TESTS = f"{TESTS}/paravirtual_cpu.py"
-CLUSTER_TESTS = (NUMA_TESTS, KVM_TESTS, f"{TESTS}/networks_on_nodes.py", f"{TESTS}/nfs_lost_locks.py")
+CLUSTER_TESTS = (
+    NUMA_TESTS,
+    KVM_TESTS,
+    f"{TESTS}/networks_on_nodes.py",
+    f"{TESTS}/nfs_lost_locks.py",
+)
 
 TEST_SECONDS = 600
 """For one test: a Python that imports half the node takes 15 s under emulation, and two of them on
