@@ -68,6 +68,11 @@ async def flags_in_qemu(parts):
     return (await query_guest_cpu(guest, "Westmere")).features & BETTER - {"movbe"}
 
 
+async def restored(parts, name):
+    await restore(parts, name)
+    await until(lambda: not parts.tasks.list("active"), "the clean-up")
+
+
 async def probe(*members):
     for member in members:
         await member.parts.hypervisor.probe_host()
@@ -98,9 +103,9 @@ async def test_a_stored_vm_keeps_its_cpu_until_it_is_renewed_and_restarted(host)
         await do(parts, parts.clones.clone, CloneVm(vm="web", name="copy"))
         assert vm_named(parts.inventory, "copy").cpu_flags == "adx,erms,rdtscp,smep"
         await take(parts, "after")
-        await restore(parts, "before")
+        await restored(parts, "before")
         assert not await flags_in_qemu(parts)
-        await restore(parts, "after")
+        await restored(parts, "after")
         assert await flags_in_qemu(parts) == set(shown["cpu_flags"])
         named = await parts.scheduler.edit(EditVm(vm="web", cpu_model="x86-64-v2"))
         assert (named["cpu_flags"], named["paravirtual"]) == ([], True)
