@@ -53,6 +53,7 @@ REQUEST_MODULES = (
     "novacron.orchestration.migration.requests",
     "novacron.orchestration.availability.drains.requests",
     "novacron.orchestration.scheduler.balancing.requests",
+    "novacron.orchestration.scheduler.requests",
     "novacron.orchestration.nodes.shutdown.requests",
     "novacron.orchestration.vms.metrics.requests",
     "novacron.orchestration.imports.requests",
