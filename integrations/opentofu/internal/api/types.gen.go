@@ -1468,6 +1468,8 @@ type Vm struct {
 	MachineType            *string             `json:"machine_type,omitzero"`
 	GuestUuid              *string             `json:"guest_uuid,omitzero"`
 	GenerationID           *string             `json:"generation_id,omitzero"`
+	CPUFlags               []string            `json:"cpu_flags,omitzero"`
+	Paravirtual            *bool               `json:"paravirtual,omitzero"`
 	CPUWarning             *string             `json:"cpu_warning,omitzero"`
 	SecureBootCertificates []string            `json:"secure_boot_certificates,omitzero"`
 	SecureBootWarning      *string             `json:"secure_boot_warning,omitzero"`
