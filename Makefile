@@ -116,7 +116,7 @@ test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs, NFS and 
 	@$(BIN)/python -m pytest -v tests/guest/every_hardware.py tests/guest/memtest_migrations.py $(ARGS) || [ $$? = 5 ]
 	@tests/lab/prepare
 	@$(BIN)/python -m pytest -v tests/guest/emulated_devices.py tests/guest/generation_id.py $(ARGS) || [ $$? = 5 ]
-	@$(BIN)/python -m pytest -v tests/guest/self_test.py tests/guest/self_test_disk.py tests/guest/self_test_kills.py $(ARGS) || [ $$? = 5 ]
+	@$(BIN)/python -m pytest -v tests/guest/self_test.py tests/guest/self_test_disk.py tests/guest/self_test_kills.py tests/guest/self_test_speed.py $(ARGS) || [ $$? = 5 ]
 	@exec $(BIN)/python -m pytest -v tests/guest/debian_guest.py $(ARGS)
 
 # Each file boots its own hosts, and its tests build on each other.

@@ -30,7 +30,7 @@
 #include <unistd.h>
 
 /* Rates of two versions cannot be compared. Raise it with any change to a load, together with
- * VERSION in novacron/orchestration/checks/selftest/speed/loads.py. */
+ * VERSION in novacron/orchestration/checks/selftest/loads.py. */
 enum { VERSION = 1 };
 
 enum {

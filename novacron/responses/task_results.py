@@ -313,6 +313,14 @@ CheckName = Literal[
     "restore",
     "fail-over",
     "cleanup",
+    "kvm",
+    "growth",
+    "cpu-speed",
+    "hashing",
+    "memory",
+    "random-io",
+    "sequential-io",
+    "network-speed",
 ]
 CheckStatus = Literal["passed", "warning", "failed", "left_out"]
 
@@ -350,6 +358,7 @@ class ClusterTestResult(TypedDict):
     hosts: Annotated[list[TestedHost], "Those that took part."]
     checks: list[ClusterCheck]
     failed: Annotated[list[str], "A line for each check that failed."]
+    unproved: NotRequired[Annotated[list[str], "What the test has not proved."]]
 
 
 class DeletionResult(TaskNotes, total=False):

@@ -8,9 +8,9 @@ import pytest
 
 from novacron.units import MIB
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
-from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage import nbd
+from novacron.vm.storage import direct_io, nbd
 from novacron.vm.storage.images.file_streams import Upload
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.trash import trashed_vm_directory
@@ -20,6 +20,7 @@ from tests.vm.storage.volume_owner import BLOCK, VM, Owner
 
 THIN_CLONES = ("directory", "rbd")
 """The drivers whose clone of an image in the same pool initially takes no space."""
+WITH_SCRATCH = ("directory", "lvm")
 CASES = []
 
 
@@ -45,6 +46,20 @@ async def a_volume_is_created_once_and_deleted_any_number_of_times(driver, image
     assert await driver.used_bytes([name]) == 0
     with pytest.raises(VmNotFoundError):
         await driver.info(name)
+
+
+@case
+async def scratch_space_is_writable_and_stays_within_the_pool_and_its_block(driver, image):
+    async with driver.scratch(MIB) as path:
+        assert (path is not None) == (driver.pool.driver_name in WITH_SCRATCH)
+        if path is None:
+            return
+        with direct_io.opened(path, writing=True) as device:
+            direct_io.write(device, CONTENT, 0)
+    assert [*driver.pool.incoming.iterdir()] == []
+    with pytest.raises(VmCapacityError):
+        async with driver.scratch((await driver.space()).size_bytes + MIB):
+            pass
 
 
 @case

@@ -113,11 +113,13 @@ def test_a_sound_cluster_passes_and_its_report_names_nothing(cluster: Cluster) -
     report = cluster.root / "report.json"
     task = run_test(cluster, "--report", str(report), status=0)
     passed = [one[0] for one in checks_of(task, "passed") + checks_of(task, "warning")]
-    assert {name: passed.count(name) for name in passed} == {
+    assert {("growth", "", A), ("growth", "", A, B)} <= {*checks_of(task, "passed")}
+    assert {name: passed.count(name) for name in passed if name != "kvm"} == {
         **dict.fromkeys(("fsync", "boot", "cpu", "windows"), 3),
         "locks": 1,
         "fence": 1,
         "path": 1,
+        "growth": 2,
         "pool": 6,
         "move": 4,
         "backup": 2,
@@ -129,6 +131,23 @@ def test_a_sound_cluster_passes_and_its_report_names_nothing(cluster: Cluster) -
     assert len(json.loads(report.read_text())["checks"]) == len(task["result"]["checks"])
     for word in ("node-", "office", "backend", "vault", SHARED_POOL, "192.0.2", "novacron-test"):
         assert word not in report.read_text()
+
+
+def test_the_speed_is_compared_on_every_host_and_once_in_a_shared_pool(cluster: Cluster) -> None:
+    report = cluster.root / "report.json"
+    checks = run_test(cluster, "--speed", "--report", str(report), status=0)["result"]["checks"]
+    compared = [
+        (one["check"], one["subject"], *one["nodes"])
+        for one in checks
+        if any(key.endswith("ratio") for key in one["figures"])
+    ]
+    disks = [*(("local", name) for name in NAMES), (SHARED_POOL, A)]
+    assert sorted(compared) == sorted(
+        [(check, "", name) for check in ("cpu-speed", "hashing", "memory") for name in NAMES]
+        + [(check, *disk) for check in ("random-io", "sequential-io") for disk in disks]
+        + [("network-speed", "office", *pair) for pair in ((A, B), (B, C), (C, A))]
+    )
+    assert [word for word in ("node-", "office", SHARED_POOL) if word in report.read_text()] == []
 
 
 def test_a_dropped_page_is_found(cluster: Cluster) -> None:

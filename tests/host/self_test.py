@@ -37,6 +37,12 @@ def count(result: dict[str, Any], status: str) -> Counter[str]:
     return Counter(one["check"] for one in result["checks"] if one["status"] == status)
 
 
+def compared(result: dict[str, Any]) -> Counter[str]:
+    """How often each kind of check has a ratio of a guest's rate to its host's."""
+    checks = result["checks"]
+    return Counter(one["check"] for one in checks if any("ratio" in key for key in one["figures"]))
+
+
 def holdings(host: Shell, *shared_pools: str) -> dict[str, list[str]]:
     """All that the test could leave on a host: by the node's word, and in the host's system."""
     vms = host.json("vm list")

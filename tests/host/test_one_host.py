@@ -12,7 +12,7 @@ import pytest
 
 from novacron.vm.backups.index import Index
 from tests.ceph import Ceph, ceph_cluster
-from tests.host import builds, guests, manual, opentofu
+from tests.host import builds, guests, manual, opentofu, self_test
 from tests.host.guests import boot_id, in_guest
 from tests.host.hosts import Host, Site, wait_for
 from tests.host.proxy import put_behind_nginx
@@ -232,6 +232,16 @@ def test_apply_prunes_only_what_its_file_created(host: Host) -> None:
     assert [vm["name"] for vm in host.json("vm list")["vms"]] == ["own"]
     assert not host.json("network list")["networks"]
     host.novacron("vm delete own")
+
+
+def test_a_guest_is_compared_with_its_host_in_every_pool(host: Host) -> None:
+    before = self_test.holdings(host, "/srv/vms")
+    assert self_test.compared(self_test.run(host, "--speed")) == {
+        **dict.fromkeys(("cpu-speed", "hashing", "memory", "network-speed"), 1),
+        **dict.fromkeys(("random-io", "sequential-io"), 2),
+    }
+    assert self_test.holdings(host, "/srv/vms") == before
+    assert host.run("sudo find /srv/vms -path '*/incoming/*' -size +1M") == ""
 
 
 def test_a_tpm_outlives_the_node_and_ends_with_its_vm(host: Host) -> None:

@@ -170,8 +170,8 @@ class Cluster(Group):
     async def test(self, caller: Caller, request: RunClusterTest) -> responses.TaskStarted:
         """Prove the cluster with real guests, in a project that is removed afterwards. Needs a voter.
 
-        The task is done even if checks fail. Its result has `hosts`, `checks`, `seconds`, and in
-        `failed` a line for each failure. A check has `status`, `code`, `summary`, `remedy` and `figures`.
+        The task is done even if checks fail. Its result has `hosts`, `checks`, `seconds`,
+        `unproved`, and in `failed` a line for each failure. A check has `status`, `code`, `summary`, `remedy` and `figures`.
         """
         tests = (await self._use(SelfTest)).cluster_tests
         return self._task_response(await tests.submit(request, str(caller)))

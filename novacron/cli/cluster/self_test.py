@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import re
 import sys
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+from novacron.cli.client_errors import NodeRefusedError
 from novacron.cli.command import CONNECTED_NODE, Command
 from novacron.cli.options import QUIET, flag, one_of, option
 from novacron.cli.output.progress import format_seconds
@@ -21,9 +23,11 @@ from novacron.system import exits, rights
 if TYPE_CHECKING:
     from novacron import responses
 
-PARTS = ("fsync", "locks", "paths", "boot", "pools", "backups", "networks", "migration")
+PARTS = ("fsync", "locks", "paths", "boot", "growth", "pools", "backups", "networks", "migration")
 _LABELS = {"passed": "ok", "left_out": "-", "warning": "WARN", "failed": "FAIL"}
 """In the order in which they are printed: the worst last, where the operator looks."""
+_DIRECTED = ("migration", "pool", "growth", "network-speed")
+"""The checks that go from one node to another."""
 _INDENT = " " * 6
 _MAX_TITLE_CHARACTERS = 36
 
@@ -47,7 +51,7 @@ def run_cluster_test(args: argparse.Namespace) -> int:
     if args.report:
         _write_report(args.report, None)
     fields = {"only": [*dict.fromkeys(args.only or ())], "clone": args.vm}
-    fields |= {"power_cut": args.power_cut, "clean": args.clean}
+    fields |= {"power_cut": args.power_cut, "speed": args.speed, "clean": args.clean}
     with TaskRunner(args) as runner:
         try:
             task = _run(args, runner, {key: value for key, value in fields.items() if value})
@@ -85,7 +89,22 @@ def _run(args: argparse.Namespace, runner: TaskRunner, body: dict[str, Any]) -> 
             print(cell(text[0].upper() + text[1:]), file=sys.stderr, flush=True)
         shown = text
 
-    return runner.wait_for(runner.client.post("cluster/test", body)["task"], show_step)
+    return runner.wait_for(_start(runner, body), show_step)
+
+
+def _start(runner: TaskRunner, body: dict[str, Any]) -> responses.Task:
+    try:
+        task: responses.Task = runner.client.post("cluster/test", body)["task"]
+    except NodeRefusedError as exc:
+        # The command line has checked both, so only a node that lacks them calls them invalid.
+        if not re.search(r"body\.(speed|only\.\d+)\b", str(exc)):
+            raise
+        raise TaskFailedError(
+            f"the node at {runner.client.address} cannot run this test",
+            why="it runs an earlier release, which has neither --speed nor the part growth",
+            remedy="upgrade the node, or run the command on an upgraded voter",
+        ) from exc
+    return task
 
 
 def _write_report(path: Path, text: str | None) -> None:
@@ -132,10 +151,15 @@ def format_result(result: responses.ClusterTestResult, width: int | None) -> Ite
         f"{counts['failed']} failed, {warnings}, {counts['left_out']} left out, "
         f"{counts['passed']} ok, in {format_seconds(result['seconds'])}."
     )
+    if unproved := result.get("unproved"):
+        yield ""
+        yield "This test has not proved:"
+        for text in unproved:
+            yield from wrap_with_hanging_indent("  * ", cell(text), width)
 
 
 def _title(check: responses.ClusterCheck) -> str:
-    nodes = (" to " if check["check"] in ("migration", "pool") else ", ").join(check["nodes"][:2])
+    nodes = (" to " if check["check"] in _DIRECTED else ", ").join(check["nodes"][:2])
     more = ", …" if len(check["nodes"]) > 2 else ""
     return cell(" ".join(filter(None, (check["check"], check["subject"], nodes + more))))
 
@@ -143,11 +167,12 @@ def _title(check: responses.ClusterCheck) -> str:
 COMMANDS = [
     Command(
         "test - Prove the cluster with real guests",
-        "Boot guests on every host, migrate one under load, and try every pool, backup target and guest\nnetwork, comparing contents. It works in a project of its own, leaves all other VMs alone, and\nremoves what it made, also after a crash. Run it on a voter that has the package\nnovacron-test-guest.",
+        "Boot guests on every host, grow one, migrate one under load, and try every pool, backup target and\nguest network, comparing contents. It works in a project of its own, leaves all other VMs alone, and\nremoves what it made, also after a crash. Run it on a voter that has the package\nnovacron-test-guest.",
         {
             "sudo novacron cluster test": "before production, and after changing hardware",
             "novacron cluster test --only networks": "after repairing a switch",
             "novacron cluster test --report result.json": "to share the result",
+            "novacron cluster test --speed": "how much of its host's speed a guest gets",
             "novacron cluster test --vm dc1": "try a clone of your own VM",
             "novacron cluster test --power-cut node-c": "be guided through a real fail-over",
         },
@@ -168,6 +193,9 @@ COMMANDS = [
                 "--power-cut NODE",
                 "instead, test a fail-over: you cut the power of this empty host",
                 type=_parse_name,
+            ),
+            flag(
+                "--speed", "instead, run the same loads in guests and on their hosts, and compare"
             ),
             flag("--clean", "end a running test, and remove what tests have left"),
         ),

@@ -13,12 +13,14 @@ if TYPE_CHECKING:
 
 FORMAT: Final = 1
 _KINDS: Final = frozenset(
-    {f"{scope} {driver}" for scope in ("local", "shared") for driver in ("directory", "rbd")}
+    {f"{scope} {driver}" for scope in ("local", "shared") for driver in ("directory", "rbd", "lvm")}
     | {"directory", "s3", "sftp", "lan", "vlan", "trunk", "private", "linux", "windows", "replica"}
 )
 _SUBJECTS: Final = {
-    **dict.fromkeys(("locks", "fence", "pool", "move", "fail-over"), "pool"),
-    **dict.fromkeys(("network", "connection"), "network"),
+    **dict.fromkeys(
+        ("locks", "fence", "pool", "move", "fail-over", "random-io", "sequential-io"), "pool"
+    ),
+    **dict.fromkeys(("network", "connection", "network-speed"), "network"),
     "backup": "target",
     "path": "path",
 }

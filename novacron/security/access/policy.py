@@ -349,6 +349,11 @@ RULES: dict[str, Rule] = {
     "host.versions": Rule(None, node=True),
     "host.probe_path": Rule(None, node=True),
     "host.time_fsync": Rule(None, node=True),
+    # The host's side of `cluster test --speed`.
+    **{
+        f"host.load.{load}": Rule(None, node=True)
+        for load in ("compute", "disk", "receive", "send")
+    },
     # Whether a pool is mounted, and whether two nodes share its storage.
     "pool.identity": Rule(None, node=True),
     "pool.check_shared": Rule(None, node=True),

@@ -26,6 +26,7 @@ HOST_BOOT_SECONDS = 300.0
 RETRY_SECONDS = 0.5
 ATTEMPTS = 3
 ATTEMPTS_AT_BOOT = 60
+_CONFIGURED = "vm.accelerator is {}"
 
 
 class Accelerator(Record):
@@ -34,6 +35,14 @@ class Accelerator(Record):
     name: str  # kvm or tcg, as QEMU calls them
     why: str  # a clause for operators
     lost: bool = False  # whether this host should have KVM, but emulates
+
+
+def is_configured(name: str, why: str) -> bool:
+    """Return whether the operator has chosen the accelerator *name*, by a node's reason for it.
+
+    Every release reports that reason, and so the words must stay.
+    """
+    return why.startswith(_CONFIGURED.format(name))
 
 
 async def choose(configured: str, launcher: Launcher, marker: Path) -> Accelerator:
@@ -87,7 +96,7 @@ async def probe(configured: str, launcher: Launcher) -> Accelerator:
     /dev/kvm existing proves nothing, so the launcher times a short guest with QEMU's privileges.
     """
     if configured != "auto":
-        return Accelerator(configured, f"vm.accelerator is {configured}")
+        return Accelerator(configured, _CONFIGURED.format(configured))
     # Not access(2): the device policy of the node's unit denies it even for a device that exists.
     if not await trio.to_thread.run_sync(presence.exists, KVM_DEVICE):
         return _fall_back_to_emulation(

@@ -123,6 +123,14 @@ class PoolDriver(PoolStorage, ABC):
         """Try what VMs need of storage off a file system, for the doctor. Raises VmError."""
         return None
 
+    def scratch(self, size_bytes: int) -> contextlib.AbstractAsyncContextManager[Path | None]:
+        """Yield a new file or device of the pool, in which this host may write *size_bytes*.
+
+        It is freed after the block, or else at the node's next start. None if the host has no
+        such way to the pool's storage.
+        """
+        return contextlib.nullcontext()
+
     async def require_not_full(self) -> None:
         """Raise VmCapacityError while QEMU would wait for space, even to open or close a disk."""
 

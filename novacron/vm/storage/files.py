@@ -78,6 +78,19 @@ async def creating(pool: Pool, name: str, *, replace: bool = False) -> AsyncIter
             await run_or_abandon(partial(shutil.rmtree, temp_dir, ignore_errors=True))
 
 
+@contextlib.asynccontextmanager
+async def scratch(pools: Pools, pool: Pool, size_bytes: int) -> AsyncIterator[Path]:
+    """Yield a new, empty file, for which the pool has *size_bytes* outside its reserve."""
+    await pools.require_space(pool, size_bytes, "a scratch file")
+    path = pool.new_temp_path()
+    try:
+        await pools.in_thread(pool, lambda _: path.touch(0o600, exist_ok=False))
+        yield path
+    finally:
+        with stalls.move_on_after(REMOVE_SECONDS, shield=True), contextlib.suppress(OSError):
+            await run_or_abandon(path.unlink)
+
+
 async def remove_directory_tree(path: Path) -> None:
     with trio.CancelScope(shield=True):
         await trio.to_thread.run_sync(partial(shutil.rmtree, path, ignore_errors=True))

@@ -7,6 +7,7 @@ from typing import get_args
 
 import pytest
 
+from novacron.api.errors import InvalidRequestError
 from novacron.cli.cluster.self_test import PARTS
 from novacron.orchestration.checks.selftest.requests import Part
 from tests.cli.vm.stand_in import ends
@@ -48,9 +49,9 @@ MTU = BOOT | {
 
 @pytest.fixture
 def command(run, node, rest):
-    def run_with(checks, *more):
+    def run_with(checks, *more, **fields):
         failed = [one["summary"] for one in checks if one["status"] == "failed"]
-        result = {"seconds": 75.0, "hosts": [HOST], "checks": checks, "failed": failed}
+        result = {"seconds": 75.0, "hosts": [HOST], "checks": checks, "failed": failed} | fields
         ends(rest, PATH, kind="cluster.test", subject="", result=result)
         return run("--data-dir", str(node.root), "cluster", "test", *more)
 
@@ -68,6 +69,23 @@ def test_a_failure_is_printed_last_with_its_remedy(command):
     assert out.endswith("1 failed, 0 warnings, 0 left out, 1 ok, in 1 min 15 s.\n")
 
 
+def test_the_output_ends_with_what_was_not_proved(command):
+    status, out, _ = command([BOOT], "--speed", unproved=["KVM on secret-a", "a fail-over"])
+    assert status == 0
+    assert out.endswith("s.\n\nThis test has not proved:\n  * KVM on secret-a\n  * a fail-over\n")
+
+
+@pytest.mark.parametrize(
+    ("option", "fault"), [("--speed", "body.speed"), ("--only=growth", "body.only.0")]
+)
+def test_a_node_of_an_earlier_release_is_named_as_the_cause(run, node, rest, option, fault):
+    error = InvalidRequestError([(fault, "unknown field")])
+    rest.by_path[PATH] = 422, {"title": error.what, "detail": error.why, "code": error.code}
+    status, _, err = run("--data-dir", str(node.root), "cluster", "test", option)
+    assert status == 1
+    assert "it runs an earlier release" in err
+
+
 def test_scripts_get_the_exit_code_and_the_cause(command):
     assert command([BOOT], "--quiet") == (0, "", "")
     status, out, err = command([MTU], "--json")
@@ -78,6 +96,8 @@ def test_scripts_get_the_exit_code_and_the_cause(command):
 def test_parts_are_taken_as_people_type_them(command, rest):
     command([BOOT], "--only", "Network, pool", "--only", "pools")
     assert rest.posted[-1][1] == {"only": ["networks", "pools"]}
+    command([BOOT], "--speed")
+    assert rest.posted[-1][1] == {"speed": True}
 
 
 def test_the_report_has_only_numbers_and_known_words(command, tmp_path):

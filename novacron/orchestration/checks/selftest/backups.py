@@ -88,6 +88,8 @@ async def _check_target(run: Run, guests: Guests, check: Check, target: _Target)
     await run.for_each(run.hosts, find_backup)
     others = [host for host in run.hosts if host in readers and host != source]
     host = await _host_with_room(run, [*others, source], LOCAL)
+    if host == source:
+        run.results.note_unproved("the restore of a backup on another host")
     check.step = f"restore on {host.name}"
     # The restored VM needs the guest's kernel there, which a resident brings along.
     await guests.resident(host)

@@ -14,6 +14,7 @@ from novacron.orchestration.checks.selftest.guests import (
     Guests,
 )
 from novacron.orchestration.checks.selftest.results import CheckError, LeftOutError
+from novacron.orchestration.checks.selftest.room import require_room
 from novacron.orchestration.checks.selftest.run import Run, listed
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.vm_catalog.records import VMS
@@ -44,7 +45,7 @@ async def _boot_large(run: Run, guests: Guests, host: HostStatus) -> None:
         memory_bytes = LARGE_MEMORY_BYTES if is_large else SMALL_MEMORY_BYTES
         # Several emulated vCPUs prove nothing about the host, and such a boot can hang in QEMU.
         is_real = host.accelerator == "kvm"
-        cpus = max(1, min(MAX_CPUS if is_real else 1, room.cpus))
+        cpus = max(1, min(MAX_CPUS if is_real else 1, room.useful_cpus))
         async with guests.temporary("boot", host, cpus=cpus, memory_bytes=memory_bytes) as guest:
             check.figures.update(seconds=guest.boot_seconds, cpus=cpus, memory_bytes=memory_bytes)
             await _check_cpu(run, guest)
@@ -56,14 +57,13 @@ async def _boot_large(run: Run, guests: Guests, host: HostStatus) -> None:
             await guest.write(0)
         size = f"{format_count(cpus, 'vCPU')} and {format_size(memory_bytes)}"
         check.passed(f"booted with {size} in {guest.boot_seconds} s ({host.accelerator})")
-        lacks = [] if is_large else ["over 4 GiB"]
-        lacks += ["several vCPUs"] if is_real and cpus == 1 else []
-        if lacks:
-            run.results.check("boot", host.name).end(
-                "left_out",
-                "room.memory",
-                f"no guest with {' or '.join(lacks)}: the test takes at most half of what is free",
-            )
+        # These say why the guest was smaller.
+        with run.results.check("boot", host.name):
+            require_room(host.name, room, LARGE_MEMORY_BYTES, 1)
+        if is_real and cpus == 1:
+            with run.results.check("boot", host.name):
+                require_room(host.name, room, 0, 2)
+                raise LeftOutError("room.cpus", "no guest with several vCPUs: the host has one CPU")
 
 
 def _require_cpus(guest: Guest, cpus: int) -> None:
@@ -117,7 +117,9 @@ async def _boot_as_windows(run: Run, guests: Guests, host: HostStatus) -> None:
                 f"for Windows guests, run `apt install {' '.join(missing)}` there",
             )
         # A second vCPU proves the Hyper-V features for SMP, but would only slow an emulation.
-        cpus = max(1, min(2 if host.accelerator == "kvm" else 1, (await run.room_on(host)).cpus))
+        cpus = max(
+            1, min(2 if host.accelerator == "kvm" else 1, (await run.room_on(host)).useful_cpus)
+        )
         # Secure Boot would refuse the guest's kernel, which comes without a boot loader.
         settings = {"os": "windows", "secure_boot": False, "memory_bytes": WINDOWS_MEMORY_BYTES}
         async with guests.temporary("windows", host, cpus=cpus, **settings) as guest:

@@ -27,6 +27,8 @@ RESUME_SECONDS: Final = hang_timeout(60.0)
 ABSENT_PROGRAM: Final = "no-such-program"
 """The agent of any OS answers that it cannot run this, so nothing runs in the guest."""
 SNAPSHOT: Final = "cluster-test"
+AGENT_REMEDY: Final = "install the QEMU guest agent in the VM; if it has one, run the test again and watch the clone with `novacron vm screen`"
+HANG_REMEDY: Final = "the agent had answered before, so the guest may hang: run the test again, and watch the clone with `novacron vm screen`"
 
 
 async def check_clone(run: Run, guests: Guests, reference: str) -> None:
@@ -44,9 +46,12 @@ async def check_clone(run: Run, guests: Guests, reference: str) -> None:
         await run.calls.call("project.edit", project=run.project, images=images)
         clone = Guest(run, guests.new_name("clone"), host)
         await run.calls.task("vm.clone", vm=name, name=clone.name, isolated=True)
-        await run.require_room(host, vm["memory_bytes"], 1)  # The copy may have taken hours.
+        # Again, as the copy may have taken hours.
+        await run.require_room(host, vm["memory_bytes"], vm["cpus"])
         await clone.task("vm.start")
-        seconds = check.figures["seconds"] = await _wait_for_agent(run, clone, BOOT_SECONDS)
+        seconds = check.figures["seconds"] = await _wait_for_agent(
+            run, clone, BOOT_SECONDS, AGENT_REMEDY
+        )
         check.passed(f"a clone without NICs booted, and its agent answered after {seconds} s")
     if not check.has_passed:
         return
@@ -54,7 +59,7 @@ async def check_clone(run: Run, guests: Guests, reference: str) -> None:
     with run.results.check("migration", node, subject=name, kind=kind) as check:
         to = await _destination(run, vm, clone)
         figures = note_figures(check, await migrate(run, clone, to))
-        await _wait_for_agent(run, clone, RESUME_SECONDS)
+        await _wait_for_agent(run, clone, RESUME_SECONDS, HANG_REMEDY)
         check.passed(f"to {to.name} in {figures}; the agent answers")
     run.results.announce("restoring the clone from a snapshot")
     with run.results.check("restore", clone.host.name, subject=name, kind=kind) as check:
@@ -62,14 +67,14 @@ async def check_clone(run: Run, guests: Guests, reference: str) -> None:
         await run.require_space(clone.host, pool, vm["memory_bytes"])
         await clone.task("vm.snapshot", name=SNAPSHOT)
         await clone.task("vm.restore", snapshot=SNAPSHOT)
-        await _wait_for_agent(run, clone, RESUME_SECONDS)
+        await _wait_for_agent(run, clone, RESUME_SECONDS, HANG_REMEDY)
         check.passed("the agent answers after the restore of a snapshot with memory")
 
 
 async def _require_room(
     run: Run, vm: responses.Vm, host: HostStatus, *, copies_shared: bool
 ) -> None:
-    await run.require_room(host, vm["memory_bytes"], 1)
+    await run.require_room(host, vm["memory_bytes"], vm["cpus"])
     shared = {pool.name for pool in host.pools if pool.shared}
     needed: Counter[str] = Counter()
     for disk in vm["disks"]:
@@ -93,7 +98,7 @@ async def _destination(run: Run, vm: responses.Vm, clone: Guest) -> HostStatus:
     return best
 
 
-async def _wait_for_agent(run: Run, clone: Guest, limit_seconds: float) -> float:
+async def _wait_for_agent(run: Run, clone: Guest, limit_seconds: float, remedy: str) -> float:
     began = trio.current_time()
     while True:
         has_answered = True
@@ -113,6 +118,6 @@ async def _wait_for_agent(run: Run, clone: Guest, limit_seconds: float) -> float
             raise CheckError(
                 "clone.no_agent",
                 f"the guest agent did not answer within {limit_seconds:g} s",
-                "install the QEMU guest agent in the VM; if it has one, run the test again and watch the clone with `novacron vm screen`",
+                remedy,
             )
         await trio.sleep(PAUSE_SECONDS)

@@ -17,7 +17,6 @@ DIRECTORIES = (
 )
 """That of a clone comes first, because it fits the clone's code."""
 FILES: Final = ("kernel", "initrd")
-GUESTLESS_PARTS: Final = frozenset({"fsync", "locks", "paths"})
 INSTALL_REMEDY: Final = (
     f"install the package {PACKAGE} of this release on this host; in a clone, run `python -m guest`"
 )

@@ -122,8 +122,15 @@ class Guest:
             # An emulated guest needs the CPU time that polling takes.
             await trio.sleep(POLL_SECONDS if is_real else PAUSE_SECONDS)
         self.boot_seconds = round(trio.current_time() - began, 1)
-        with contextlib.suppress(ValueError):
-            self.facts = json.loads(await self.shell(f"[ ! -x {PROBE} ] || {PROBE} facts"))
+        await self.read_facts()
+
+    async def read_facts(self) -> None:
+        output = await self.shell(f"[ ! -x {PROBE} ] || {PROBE} facts")
+        try:
+            self.facts = json.loads(output or "{}")
+        except ValueError:
+            summary = f"the guest on {self.host.name} reports: {output[-300:]}"
+            raise CheckError("guest.error", summary) from None
         if self.facts.get("version") != GUEST_VERSION:
             raise CheckError("guest.outdated", "the guest is of another release", INSTALL_REMEDY)
 

@@ -190,15 +190,21 @@ class _Traveller:
         is_real = host.accelerator == "kvm"
         is_large = is_real and all(room.memory_bytes >= LARGE_MEMORY_BYTES for room in rooms)
         memory_bytes = LARGE_MEMORY_BYTES if is_large else SMALL_MEMORY_BYTES
-        cpus = max(1, min([MAX_CPUS if is_real else 1, *(room.cpus for room in rooms)]))
+        cpus = max(1, min([MAX_CPUS if is_real else 1, *(room.useful_cpus for room in rooms)]))
         guest = await self._guests.create("busy", host, cpus=cpus, memory_bytes=memory_bytes)
         self.guest, self.is_in_doubt = guest, True
         # Before the load, which would slow the boot of the other end.
         await self._connect(guest)
+        note = self._run.results.note_unproved
         # Enough to measure a real link by, and a rate with which 1 Gbit/s still converges.
         filled_mib, pages = (1024 if is_large else 96, 10000) if is_real else (32, 2000)
         if is_real and guest.boot_seconds > SLOW_BOOT_SECONDS:
             filled_mib, pages = 32, 100
+            note("migration under a real load: the guest booted so slowly that it got a light one")
+        if is_real and not is_large:
+            note("migration of a guest with over 4 GiB: not every host has the room")
+        if is_real and cpus == 1:
+            note("migration of a guest with several vCPUs: not every host has the room")
         await guest.shell(
             f"memory fill {filled_mib} random && memory dirty {pages} && "
             f"/opt/writer {DISK} {WRITTEN_MIB} >/run/writer.log 2>&1"

@@ -128,6 +128,7 @@ async def _check_network(
         return False
     if len(vlans) > MAX_DEMANDED_VLANS:
         vlans = {core.UNTAGGED}.union(*survey.values())
+        run.results.note_unproved(f"the VLANs of network {name} that have passed between no hosts")
     check.figures.update(mtu=mtu, hosts=len(hosts), vlans=len(vlans) - 1)
     faults = core.frame_faults(survey, vlans, mtu)
     for fault in faults[:MAX_FAULTS]:

@@ -50,6 +50,8 @@ async def check_power_cut(run: Run, guests: Guests, reference: str) -> None:
     pool = usable[0]["name"] if usable else None
     kind = f"shared {usable[0].get('driver', 'directory')}" if usable else "replica"
     fence_seconds = usable[0].get("fence_seconds", 0.0) if usable else 0.0
+    if pool is None:
+        run.results.note_unproved("a fail-over that loses no write, which takes a shared pool")
     with run.results.check("fail-over", host.name, subject=pool or "", kind=kind) as check:
         await _fail_over(run, guests, check, host, pool, fence_seconds)
     if await _is_up(run, host):

@@ -46,6 +46,10 @@ class Check:
     def has_failed(self) -> bool:
         return self._result["status"] == "failed"
 
+    @property
+    def code(self) -> str:
+        return self._result["code"]
+
     def passed(self, summary: str) -> None:
         self.end("passed", "", summary)
 
@@ -73,6 +77,7 @@ class Check:
 class Results:
     def __init__(self, progress: Callable[[str, int, int, str], None]) -> None:
         self.checks: list[responses.ClusterCheck] = []
+        self.unproved: list[str] = []
         self._progress = progress
         self._text, self._done, self._total = "", 0, 0
 
@@ -84,6 +89,11 @@ class Results:
     def advance(self) -> None:
         self._done = min(self._done + 1, self._total)
         self._progress(self._text, self._done, self._total, "steps")
+
+    def note_unproved(self, what: str) -> None:
+        """Say what a check does not show, because it has had to take an easier way."""
+        if what not in self.unproved:
+            self.unproved.append(what)
 
     def check(
         self, name: responses.CheckName, *nodes: str, subject: str = "", kind: str = ""

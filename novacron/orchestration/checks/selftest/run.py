@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
+from novacron.orchestration.checks.selftest import room
 from novacron.orchestration.checks.selftest.calls import Calls
 from novacron.orchestration.checks.selftest.results import LeftOutError, Results
 from novacron.orchestration.component import Orchestration
@@ -14,9 +15,8 @@ from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.pacing.timeouts import hang_timeout
-from novacron.parsing.text import format_size
-from novacron.record import Record
 from novacron.units import MIB
+from novacron.vm.qemu.accelerator import is_configured
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -25,17 +25,8 @@ PARALLEL_HOSTS: Final = 8
 SURVEY_SECONDS: Final = hang_timeout(5.0)
 GUEST_DISK_BYTES: Final = 512 * MIB
 """More than a test guest takes in a pool, with its images and a snapshot of its memory."""
-ALERT_FREE_SHARE: Final = 0.1
-"""Below this, the alert NovaCronPoolFilling fires."""
 
 T = TypeVar("T")
-
-
-class Room(Record):
-    """What a test may take of a host: half of what is free, so that production can still grow."""
-
-    memory_bytes: int
-    cpus: int
 
 
 class Run:
@@ -51,7 +42,7 @@ class Run:
         """Those that take part, this node's first."""
         self.described: list[responses.TestedHost] = []
 
-    async def survey(self) -> None:
+    async def survey(self, *, uses_guests: bool) -> None:
         """Find the hosts that take part, and record why any other does not."""
         nodes = await self.orchestration.feature(Nodes).use()
         found = [await nodes.own.status()]
@@ -73,27 +64,17 @@ class Run:
                 capacity = await self.calls.read("node.capacity", at=host.id)
                 self.hosts.append(host._replace(accelerator=capacity["qemu"]["accelerator"] or ""))
                 self.described.append(_describe(host, capacity["qemu"]))
+                if uses_guests:
+                    warn_of_emulation(self.results, host.name, capacity["qemu"])
 
-    async def room_on(self, host: HostStatus) -> Room:
+    async def room_on(self, host: HostStatus) -> room.Room:
         """Ask *host* anew, because production goes on. Raises LeftOutError if it was cordoned."""
         found: responses.Capacity = await self.calls.read("node.capacity", at=host.id)
         _require_uncordoned(host, is_cordoned=found["cordoned"])
-        limit = min(found["memory_limit_bytes"], found["memory_bytes"])
-        free_cpus = found["cpus_limit"] - found["cpus_committed"]
-        return Room(
-            max(0, limit - found["memory_committed_bytes"]) // 2,
-            min(found["cpus"], (free_cpus + 1) // 2),
-        )
+        return room.room_of(found)
 
     async def require_room(self, host: HostStatus, memory_bytes: int, cpus: int) -> None:
-        room = await self.room_on(host)
-        if memory_bytes > room.memory_bytes or cpus > room.cpus:
-            raise LeftOutError(
-                "room.memory",
-                f"{host.name} has too little free memory or too few free vCPUs for a guest of "
-                f"{format_size(memory_bytes)}; the test takes at most half of what is free",
-                "run the test when the host has more room",
-            )
+        room.require_room(host.name, await self.room_on(host), memory_bytes, cpus)
 
     async def pools_of(self, host: HostStatus) -> list[responses.Pool]:
         listed: responses.PoolList = await self.calls.read("pool.list", at=host.id)
@@ -107,12 +88,7 @@ class Run:
             free, size = one["free_bytes"], one["size_bytes"]
             if one["name"] != pool or free is None or size is None:
                 continue  # The operation says what is wrong with an absent pool.
-            if free < 2 * needed_bytes or free - needed_bytes < size * ALERT_FREE_SHARE <= free:
-                raise LeftOutError(
-                    "room.disk",
-                    f"pool {pool} on {host.name} has only {format_size(free)} free",
-                    "free some space in it, and run the test again",
-                )
+            room.require_space(f"pool {pool} on {host.name}", size, free, needed_bytes)
 
     async def for_each(self, items: Sequence[T], work: Callable[[T], Awaitable[None]]) -> None:
         """Do *work* for several hosts at once; each of the *items* is a step of the progress."""
@@ -126,6 +102,17 @@ class Run:
         async with trio.open_nursery() as nursery:
             for item in items:
                 nursery.start_soon(do, item)
+
+
+def warn_of_emulation(results: Results, node: str, qemu: responses.Qemu) -> None:
+    """Guests that only run because the node has fallen back on emulation must not pass in silence."""
+    if qemu["accelerator"] == "tcg" and not is_configured("tcg", qemu["why"]):
+        results.check("kvm", node).end(
+            "warning",
+            "kvm.emulated",
+            f"guests are only emulated, which is many times slower: {qemu['why']}",
+            f"run `novacron doctor --node {node}`, repair KVM and restart the node; or set vm.accelerator to tcg if you want emulation",
+        )
 
 
 def listed(names: Iterable[str], limit: int = 6) -> str:

@@ -14,10 +14,12 @@ from novacron.orchestration.checks.selftest import stages
 from novacron.orchestration.checks.selftest.calls import PAUSE_SECONDS, Calls
 from novacron.orchestration.checks.selftest.cleanup import Cleanup
 from novacron.orchestration.checks.selftest.fsync import FsyncTimer
-from novacron.orchestration.checks.selftest.guest_files import GUESTLESS_PARTS, find_guest
+from novacron.orchestration.checks.selftest.guest_files import find_guest
+from novacron.orchestration.checks.selftest.host_loads import HostLoads
 from novacron.orchestration.checks.selftest.records import RUNS, RunRecord
 from novacron.orchestration.checks.selftest.requests import RunClusterTest
 from novacron.orchestration.checks.selftest.results import Results
+from novacron.orchestration.checks.selftest.unproved import list_unproved
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -59,23 +61,26 @@ class ClusterTests:
         orchestration: Orchestration,
         cleanup: Cleanup,
         fsync: FsyncTimer,
+        host_loads: HostLoads,
     ) -> None:
         self._host = host
         self._context = context
         self._orchestration = orchestration
         self._cleanup = cleanup
         self._fsync = fsync
+        self._host_loads = host_loads
         host.tasks.register(ClusterTestTask, self._run)
 
     async def submit(self, request: RunClusterTest, caller: str) -> Task:
         """Queue a test. Raises NovaCronError if it cannot run here, or not now."""
-        if sum(map(bool, (request.only, request.clone, request.power_cut, request.clean))) > 1:
+        modes = request.only, request.clone, request.power_cut, request.speed, request.clean
+        if sum(map(bool, modes)) > 1:
             raise VmInvalidError(
                 "cannot test the cluster",
-                why="only, clone, power_cut and clean exclude each other",
+                why="only, clone, power_cut, speed and clean exclude each other",
                 remedy="run one test for each",
             )
-        if _needs_guest(request):
+        if request.uses_guests and not request.clone:
             await find_guest()
         await self._require_voter()
         if not request.clean:
@@ -136,6 +141,7 @@ class ClusterTests:
             "hosts": hosts,
             "checks": results.checks,
             "failed": results.failures(),
+            "unproved": list_unproved(arguments.request, hosts, results.checks, results.unproved),
         }
         await task.commit(result=result)
 
@@ -147,11 +153,10 @@ class ClusterTests:
         await (await self._context.cluster.start()).update(RUNS, project, lambda old: record)
         # After the write: of two tests that begin together, at least one sees the other.
         await self._require_no_other_test(project)
-        allows = ("host-cpu", "spoofing", "user-network")
+        allows = ("host-cpu", "ports", "spoofing", "user-network")
         await calls.call("project.create", name=project, description=record.mark, allows=allows)
-        return await stages.run_stages(
-            stages.Run(self._orchestration, project, calls, results), arguments.request, self._fsync
-        )
+        run = stages.Run(self._orchestration, project, calls, results)
+        return await stages.run_stages(run, arguments.request, self._fsync, self._host_loads)
 
     async def _end_running_tests(self, calls: Calls) -> None:
         # One that has only just begun has no record yet.
@@ -195,8 +200,3 @@ class ClusterTests:
             f"project {project} is not removed yet: {why}",
             "the nodes keep trying; once the cause is gone, `novacron cluster test --clean` does it at once",
         )
-
-
-def _needs_guest(request: RunClusterTest) -> bool:
-    is_guestless = bool(request.only) and GUESTLESS_PARTS.issuperset(request.only)
-    return not (request.clone or request.clean or is_guestless)

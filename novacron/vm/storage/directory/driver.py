@@ -131,6 +131,9 @@ class DirectoryDriver(FileSystemStorage, Qcow2Driver):
         async with self._changing(), files.creating(self.pool, name) as path:
             yield path
 
+    def scratch(self, size_bytes: int) -> contextlib.AbstractAsyncContextManager[Path]:
+        return files.scratch(self._pools, self.pool, size_bytes)
+
     async def create(
         self, name: str, size_bytes: int, first_bytes: bytes = b"", *, exact: bool = False
     ) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, cast
@@ -150,6 +150,16 @@ class LvmStorage(Qcow2Driver):
         elif lv := next(iter((await self._index()).volumes.values()), None):
             await group.read(lv, lambda device: direct_io.read(device, direct_io.BLOCK_BYTES, 0))
         return await wiping.find_held_space(group)
+
+    @contextlib.asynccontextmanager
+    async def scratch(self, size_bytes: int) -> AsyncIterator[Path]:
+        await self._require_room(size_bytes, "a scratch volume")
+        unfinished = await allocation.Unfinished.create(self._group, size_bytes, "file")
+        try:
+            async with self._group.opened([unfinished.lv]) as [path]:
+                yield path
+        finally:
+            await unfinished.discard()
 
     def writers(self, vm_id: str) -> Writers:
         return UnmappingWriters(self._group, vm_id)
