@@ -235,10 +235,11 @@ type ClusterNodes struct {
 }
 
 type ClusterTestResult struct {
-	Seconds float64        `json:"seconds"`
-	Hosts   []TestedHost   `json:"hosts"`
-	Checks  []ClusterCheck `json:"checks"`
-	Failed  []string       `json:"failed"`
+	Seconds  float64        `json:"seconds"`
+	Hosts    []TestedHost   `json:"hosts"`
+	Checks   []ClusterCheck `json:"checks"`
+	Failed   []string       `json:"failed"`
+	Unproved []string       `json:"unproved,omitzero"`
 }
 
 type ClusterTrash struct {
