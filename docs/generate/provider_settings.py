@@ -31,7 +31,7 @@ OFFERED = {
     *("network_bps", "on_node_loss", "replicate_seconds", "on_host_shutdown", "protect", "tags"),
     *("description", "balancing", "max_cpus", "max_memory_bytes"),
     *("numa", "cpu_shares"),
-    *("disk_cache", "nic_ring"),
+    *("disk_cache", "nic_ring", "io_threads"),
 }
 WRITTEN_BY_HAND = {
     **{name: name for name in ("name", "image", "kernel", "initrd", "pool", "ssh_keys")},

@@ -46,6 +46,7 @@ class OtherSettings(TypedDict):
     secure_boot: NotRequired[bool]
     tpm: NotRequired[bool]
     vmgenid: NotRequired[bool]
+    io_threads: NotRequired[bool]
     disk_cache: NotRequired[Literal["auto", "direct", "cached"]]
     uuid: NotRequired[str]
     numa: NotRequired[Literal["auto", "off"]]

@@ -297,6 +297,8 @@ class Vm(Planned, OtherSettings, VmSummary):
     """What the VM's Secure Boot keys lack, and what to do; or empty."""
     ejection_warning: NotRequired[str]
     """The vCPUs, DIMMs and PCI devices that the guest has ejected, and how to get them back; or empty."""
+    io_threads_warning: NotRequired[str]
+    """Which disks of the running VM lack the I/O thread that it asks for, and why; or empty."""
     numa_node: NotRequired[int | None]
     """The host's NUMA node that the running VM prefers; null without one, as on a host with one node."""
     numa_why: NotRequired[str]

@@ -39,6 +39,7 @@ from novacron.vm.qemu import (
     allowances,
     command_line,
     error_log,
+    io_threads,
     later_aio,
     launch_attempts,
     loopback_guard,
@@ -304,6 +305,11 @@ class Hypervisor:
             io = io._replace(caches_images=not needs_direct)
         images, disks = await self.pool_access.files_to_open(vm, sandbox.read_only)
         context = context._replace(held_layers=await self.pool_access.held_layers(vm))
+        threads = io_threads.count(vm, self._pools, version)
+        if not (threads or context.disks_only) and (
+            why := io_threads.why_not_any(vm, self._pools, version)
+        ):
+            log.warning("VM starts without I/O threads: %s", why, extra={"vm": vm.name})
         descriptors: list[int] = []
         volumes = InheritedDevices()
         try:
@@ -324,7 +330,7 @@ class Hypervisor:
                 read_only=images,
                 descriptors=tuple(descriptors),
                 memory_max=allowances.memory_limit_bytes(size + sum(vm.dimms), vm.cpus, disks),
-                cpu_max=allowances.cpu_limit(vm.cpus, [nic.queues for nic in nics_of(vm)]),
+                cpu_max=allowances.cpu_limit(vm.cpus, [nic.queues for nic in nics_of(vm)], threads),
                 bound=bound,
                 guard=guard,
                 cover=cover,

@@ -296,6 +296,19 @@ class HardwareSettings:
             listed=False,
         ),
     ] = "cached"
+    io_threads: Annotated[
+        bool,
+        Since(SPEED_SPEC_VERSION, "--io-threads"),
+        Setting(
+            "Whether each virtio disk in Ceph has a thread of its own, on QEMU 10 or later.",
+            Option(
+                "--io-threads",
+                "give each virtio disk in Ceph a thread of its own; needs QEMU 10",
+                "hardware",
+            ),
+            listed=False,
+        ),
+    ] = False
     boot_order: Annotated[
         tuple[str, ...],
         Since(4, "a boot order"),

@@ -28,6 +28,7 @@ REASONS = {
     # The pool cannot serve a request, so that is refused or another pool is chosen. The caller
     # knows the message and the remedy, and must say so before it changes anything.
     "refusal": {
+        "takes_io_threads": "pool_takes_them",
         "on_file_system": """
             CopyStore.__init__ PoolLocks._shared_directory SharedPools._pool_here
             SharedStorage.add_shared_pools scratch_pool
@@ -81,7 +82,8 @@ REASONS = {
     "work on file systems": {
         "on_file_system": """
             DiskGuard._find_full_pools DiskProbes._keys Doctor._applicable_checks check_locks
-            check_pool ensure_writable_pool_directories find_former_directory
+            check_pool ensure_writable_pool_directories find_former_directory is_native
+            why_not_direct
         """,
         "qcow2_files": "ImageIndexer._build_page_index",
     },

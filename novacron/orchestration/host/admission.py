@@ -48,6 +48,7 @@ from novacron.vm.errors import (
 )
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.networks import tap
+from novacron.vm.qemu import io_threads
 from novacron.vm.qemu.address_space import check_bootable
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
@@ -325,6 +326,7 @@ class VmAdmission:
             ("disks", self._check_failover_possible),
             ("disks", self._check_pools_usable),
             ("disks", self._check_direct_io),
+            ("disks", self._check_io_threads),
             ("node", self._check_device_support),
             ("node", self._check_pci_devices),
             ("processor", self._check_cpu_shares),
@@ -419,6 +421,13 @@ class VmAdmission:
         if request.runs or request.purpose in (Purpose.CREATE, Purpose.EDIT, Purpose.MIGRATE):
             added = pools_needing_direct(request.vm) - pools_needing_direct(request.before)
             await check_direct(self._pools, added, request.error_summary)
+
+    async def _check_io_threads(self, request: _AdmissionRequest) -> None:
+        """Refuse threads that are asked for now. A VM that has them runs anywhere, with a warning."""
+        is_asked = request.purpose in (Purpose.CREATE, Purpose.EDIT) and request.vm.io_threads
+        if is_asked and request.changes(lambda vm: vm.io_threads):
+            version = (await self._hypervisor.qemu()).version
+            io_threads.check_any(request.vm, self._pools, version, request.error_summary)
 
     async def _check_device_support(self, request: _AdmissionRequest) -> None:
         vm = request.vm

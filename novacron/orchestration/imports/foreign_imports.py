@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -42,6 +43,7 @@ from novacron.vm.foreign.disks import create_volumes, verify_files
 from novacron.vm.foreign.model import BootDevice, ForeignNic, ForeignVm, import_error
 from novacron.vm.foreign.package import find_descriptor
 from novacron.vm.networks.drivers import USER_NETWORK
+from novacron.vm.qemu import io_threads
 from novacron.vm.qemu.aio_probe import is_native
 from novacron.vm.qemu.machine_types import for_chipset
 from novacron.vm.spec import Disk, Vm
@@ -99,6 +101,7 @@ class ForeignImports:
         platform: Callable[[], Awaitable[Platform]],
     ) -> None:
         self._pools = host.pools
+        self._hypervisor = host.hypervisor
         self._admission = host.admission
         self._reservations = reservations
         self._imports = imports
@@ -221,12 +224,14 @@ class ForeignImports:
 
     async def _destination(self, name: str) -> Destination:
         is_supported = bool(await self._admission.releases.all_support(SPEED_SPEC_VERSION))
-        # Admission refuses a pool that this node lacks.
-        with contextlib.suppress(VmError):
+        version, why, has_native_aio = io_threads.FIRST_VERSION, "", False
+        with contextlib.suppress(VmError):  # Admission reports a missing pool or QEMU.
             pool = self._pools.get(name)
             why = await why_not_direct(self._pools, pool)
-            return Destination(is_supported, why, not why and await is_native(self._pools, pool))
-        return Destination(is_supported, "", has_native_aio=False)
+            has_native_aio = not why and await is_native(self._pools, pool)
+            version = (await self._hypervisor.qemu()).version
+        why_no_thread = partial(io_threads.why_none, pools=self._pools, version=version)
+        return Destination(is_supported, why, has_native_aio, why_no_thread)
 
     async def _with_nics(
         self, vm: Vm, sources: tuple[ForeignNic, ...], options: ImportOptions, omitted: list[str]

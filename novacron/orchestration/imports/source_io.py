@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from novacron.orchestration.vms.io_defaults import with_io_defaults, with_ring
 from novacron.record import Record
 from novacron.vm.foreign.model import ForeignDisk, ForeignNic, ForeignVm
 from novacron.vm.settings import QEMU_NIC_RING, DiskCache
-from novacron.vm.spec import Vm
+from novacron.vm.spec import Disk, Vm
 
 _TOO_OLD = "a node or paired site may have a release without it"
 _SYNCS = "the guest must flush its writes"
@@ -24,10 +24,11 @@ class Destination(Record):
     is_supported: bool  # by all nodes and paired sites
     why_not_direct: str  # of the VM's pool
     has_native_aio: bool
+    why_no_io_thread: Callable[[Disk], str]
 
 
 def with_source_io(vm: Vm, source: ForeignVm, here: Destination) -> tuple[Vm, list[str]]:
-    """Return *vm*, whose NICs have the order of the source's, and what is not carried over."""
+    """Return *vm*, whose disks and NICs have the order of the source's, and what is not carried over."""
     wanted = next((_cache_of(disk) for disk in source.disks if disk.cache), None)
     why_not = "" if wanted != "direct" else here.why_not_direct if here.is_supported else _TOO_OLD
     is_kept = wanted is not None and not why_not
@@ -37,8 +38,9 @@ def with_source_io(vm: Vm, source: ForeignVm, here: Destination) -> tuple[Vm, li
     lost = [
         note
         for disk in source.disks
-        for note in (*_lost_cache(disk, vm, why_not), *_lost_threading(disk, is_native=is_native))
+        for note in (*_lost_cache(disk, vm, why_not), *_lost_aio(disk, is_native=is_native))
     ]
+    vm = _with_io_threads(vm, source.disks, here, lost)
     return _with_rings(vm, source.nics, here, lost), lost
 
 
@@ -54,12 +56,22 @@ def _lost_cache(disk: ForeignDisk, vm: Vm, why_not: str) -> Iterator[str]:
         yield f"cache={disk.cache} of {disk.label}: {_DIFFERENCES[disk.cache]}"
 
 
-def _lost_threading(disk: ForeignDisk, *, is_native: bool) -> Iterator[str]:
+def _lost_aio(disk: ForeignDisk, *, is_native: bool) -> Iterator[str]:
     aio = "native" if is_native else "threads"
     if disk.aio not in ("", aio):
         yield f"aio={disk.aio} of {disk.label}: the disk has aio={aio}"
-    if disk.has_io_thread:
-        yield f"the I/O thread of {disk.label}: with one, a pause can leave the guest waiting for ever"
+
+
+def _with_io_threads(
+    vm: Vm, sources: Sequence[ForeignDisk], here: Destination, lost: list[str]
+) -> Vm:
+    reasons = {
+        source.label: here.why_no_io_thread(disk) or ("" if here.is_supported else _TOO_OLD)
+        for disk, source in zip(vm.disks, sources, strict=True)
+        if source.has_io_thread
+    }
+    lost += [f"the I/O thread of {label}: {why}" for label, why in reasons.items() if why]
+    return vm.model_copy(update={"io_threads": not all(reasons.values())})
 
 
 def _with_rings(vm: Vm, sources: Sequence[ForeignNic], here: Destination, lost: list[str]) -> Vm:

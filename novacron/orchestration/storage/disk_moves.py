@@ -46,7 +46,7 @@ from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
 from novacron.vm.devices import registry, state_files
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
-from novacron.vm.live import disk_move, disk_setup, overlays
+from novacron.vm.live import disk_move, disk_setup, disk_threads, overlays
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage import allocation, block_nodes
@@ -166,6 +166,8 @@ class DiskMoves:
         await self._pools.require_present([disk.pool, pool])
         new = _in_pool(pool, vm, disk)
         await self._admission.admit(with_disk(new, vm), Purpose.EDIT, before=vm)
+        if (guest := self._power.state(vm.id).running_guest) is not None:
+            await disk_threads.check_move(self._pools, guest, disk, pool)
         # After admission, which gives a new pool its identity.
         await check_not_twins(self._pools, disk.pool, pool, what)
         if _has_left_home(with_disk(new, vm)):

@@ -42,6 +42,7 @@ from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import hot_plug
+from novacron.vm.live.disk_threads import describe_missing_threads
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.drivers import driver_for
@@ -146,6 +147,7 @@ class VmService:
             "live_import": imports.view(vm) if imports else live_import_view(vm, is_down),
             "possible_loss_seconds": copied_at and max(0.0, clock.wall() - copied_at),
             "ejection_warning": await self.ejections.describe(vm),
+            "io_threads_warning": await describe_missing_threads(self._hypervisor, vm, guest),
             "growth": await self.growth.view(vm),
             "images": images_view(vm, self._inventory.images),
         }

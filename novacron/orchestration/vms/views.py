@@ -39,6 +39,7 @@ if TYPE_CHECKING:
         secure_boot_certificates: Never
         secure_boot_warning: Never
         ejection_warning: Never
+        io_threads_warning: Never
         numa_node: Never
         numa_why: Never
         cpu_shares_warning: Never

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_pattern
+from novacron.vm.qemu import io_threads
 from novacron.vm.qemu.command_line import Option, encode_compact_json, encode_qemu_key_values
 from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.spec import Disk, Hardware, Vm
@@ -68,8 +69,13 @@ class Drive(Device):
     def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         # QEMU 6.2 never finishes unplugging a device that its command line gave as JSON.
         encode = encode_compact_json if context.qemu_version >= (7, 0) else encode_qemu_key_values
-        devices = self.qemu_controller_arguments(), self.qemu_frontend_arguments(vm)
-        frontend = [("device", encode(device)) for device in devices if device]
+        device = self.qemu_frontend_arguments(vm)
+        frontend = []
+        if io_threads.has_one(vm, self.disk, context.pools, context.qemu_version):
+            device["iothread"] = io_threads.object_id(self.disk)
+            frontend.append(("object", f"iothread,id={device['iothread']}"))
+        devices = self.qemu_controller_arguments(), device
+        frontend += [("device", encode(one)) for one in devices if one]
         node = self.qemu_blockdev_arguments(vm, context.pools, context.disk_io)
         if node is not None:
             self._open_without_locks(node, context.held_layers.get(self.disk.name, ()))

@@ -71,5 +71,6 @@ async def _raise_limits(
     )
     await guest.memory_limit.make_room_for_guest(guest.execute, then_bytes - now_bytes)
     if target.cpus > running.cpus:
-        limit = allowances.cpu_limit(target.cpus, [nic.queues for nic in nics_of(target)])
+        threads = len(await guest.execute("query-iothreads")) if target.io_threads else 0
+        limit = allowances.cpu_limit(target.cpus, [nic.queues for nic in nics_of(target)], threads)
         await hypervisor.launcher.raise_cpu_limit(guest.id, limit)

@@ -11,12 +11,13 @@ from novacron.vm.devices.cdrom import without_iso
 from novacron.vm.devices.registry import cdrom_drives, drive_of
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.live import disk_setup, overlays
+from novacron.vm.live import disk_setup, disk_threads, overlays
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage import bitmaps, block_nodes
+from novacron.vm.storage.pools import Pools
 
 UNPLUG_TIMEOUT_SECONDS = 30.0
 """Linux releases a disk in about 1 s, but a booting guest misses the request."""
@@ -33,17 +34,18 @@ async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None
         await delete_blockdevs(guest, disk)
         bitmaps.clear_cache(guest)
         await disk_setup.open_disk(hypervisor, guest, vm, disk)
-        await _add_devices(guest, await hypervisor.hardware(vm), disk)
+        await _add_devices(hypervisor.pools, guest, await hypervisor.hardware(vm), disk)
         await guest.refresh_disks()
     if disk.has_limits():
         await disk_setup.set_limits(guest, disk)
     await hypervisor.record_drive(vm, disk.id, disk)
 
 
-async def _add_devices(guest: Guest, hardware: Hardware, disk: Disk) -> None:
+async def _add_devices(pools: Pools, guest: Guest, hardware: Hardware, disk: Disk) -> None:
     drive = drive_of(disk)
     controller = drive.qemu_controller_arguments()
     device = drive.qemu_frontend_arguments(hardware)
+    device |= await disk_threads.add_thread(pools, guest, hardware, disk)
     # The guest scans a new controller only once, so it must find the disk there.
     async with overlays.paused(guest) if controller else contextlib.nullcontext():
         if controller and not await is_attached(guest, drive.pci_device_id):

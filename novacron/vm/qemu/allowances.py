@@ -66,11 +66,11 @@ def large_caches_bytes(disk_sizes: Iterable[int]) -> int:
     return beyond_bytes // table_cache.DISK_BYTES_PER_TABLE_BYTE
 
 
-def cpu_limit(vcpus: int, nic_queues: Iterable[int] = ()) -> float:
+def cpu_limit(vcpus: int, nic_queues: Iterable[int] = (), io_threads: int = 0) -> float:
     """Return a VM's cgroup ``cpu.max`` in CPUs, such that I/O and migration take no vCPU's time."""
     # Each queue has a thread. QEMU's share covers that of a NIC with one.
     network_cpus = max(vcpus * NETWORK_CPUS_PER_VCPU, sum(count - 1 for count in nic_queues))
-    return vcpus + network_cpus + QEMU_CPUS
+    return vcpus + network_cpus + min(io_threads, vcpus) + QEMU_CPUS
 
 
 def guest_capacity_bytes(host_bytes: int) -> int:

@@ -1,9 +1,6 @@
 """With which ``aio`` QEMU does a disk's I/O. The guest does not see it.
 
-Disks get no iothread. With one, QEMU 10 can lose the interrupt of a request that completes while
-the VM pauses, as it does for a migration or a snapshot, and the guest then waits for that disk
-forever: a busy guest hung in 4 of 312 pauses, and without an iothread in none of 2,516. QEMU 7.2 can
-abort when an NBD client of such a disk disconnects.
+:mod:`novacron.vm.qemu.io_threads` says why the disks in files are served by QEMU's main thread.
 """
 
 from __future__ import annotations

@@ -45,6 +45,9 @@ class Capabilities(Record):
     fences_writers: bool = False  # it can lock out another node's QEMU; see ``writers.Writers``
     bitmaps_keep_blocks: bool = False  # a dirty bitmap keeps what the guest overwrites
     late_moves: bool = False  # a move to the trash may take effect after it has failed
+    takes_io_threads: bool = (
+        False  # a pause loses no interrupt with them; see ``qemu/io_threads.py``
+    )
 
 
 _DIRECTORY = Capabilities(

@@ -58,7 +58,7 @@ async def test_a_tap_belongs_to_who_asked_for_it_and_outlives_the_service(path: 
         assert taps() == []
 
 
-@pytest.mark.parametrize("queues", [2, 255])
+@pytest.mark.parametrize("queues", [1, 2, 255])
 async def test_a_tap_on_a_bridge_has_the_queues_that_were_asked_for(
     path: Path, queues: int
 ) -> None:

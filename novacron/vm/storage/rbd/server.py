@@ -40,6 +40,7 @@ FORMAT: Final = "1"
 CAPABILITIES: Final = Capabilities(
     fences_writers=True,
     bitmaps_keep_blocks=True,
+    takes_io_threads=True,
 )
 
 

@@ -24,6 +24,9 @@ const uuidField = (more) => field("UUID", "uuid", { hint: "What the guest sees. 
 const queuesField = (more) =>
   field("NIC queues", "nic_queues", { type: "number", min: 0, parse: Number, placeholder: "Automatic", hint: "For each virtio NIC, at most one per vCPU", ...more });
 
+const threadsField = (choices, chosen) =>
+  select("I/O threads", "io_threads", choices, chosen, { parse: isOn, hint: "One for each virtio disk in Ceph; needs QEMU 10" });
+
 const DISK_CACHES = [["direct", "Direct I/O"], ["cached", "The host's page cache"]];
 const NIC_RINGS = ["256", "512", "1024"].map((entries) => [entries, entries]);
 
@@ -66,6 +69,7 @@ export const newHardwareFields = (project) => [
   pair(toggle("Generation ID", "vmgenid"), uuidField()),
   queuesField(),
   pair(automatic("Disk cache", "disk_cache", DISK_CACHES), automatic("NIC receive ring", "nic_ring", NIC_RINGS, { parse: Number })),
+  threadsField([["", "Off"], ["on", "On"]], ""),
   listFields({ project }, ["root", "cdrom", "net0"]),
 ];
 
@@ -116,6 +120,7 @@ export function editHardware(vm) {
     "nic_queues" in vm && queuesField({ value: vm.nic_queues || "", blank: 0 }),
     "disk_cache" in vm &&
       pair(setting("Disk cache", "disk_cache", DISK_CACHES), select("NIC receive ring", "nic_ring", [["0", "Automatic"], ...NIC_RINGS], String(vm.nic_ring), { parse: Number })),
+    "io_threads" in vm && threadsField(SWITCH, vm.io_threads ? "on" : "off"),
     vm.started_at
       ? h("p", {}, "Stop the VM to change disk buses and NIC models.")
       : [

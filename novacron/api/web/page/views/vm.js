@@ -241,6 +241,7 @@ export default (id, requestedTab) => {
         vm.pending_rollback,
         vm.cpu_warning,
         vm.cpu_shares_warning,
+        vm.io_threads_warning,
         vm.ejection_warning,
         vm.secure_boot_warning,
         vm.confinement_warning,
