@@ -320,6 +320,7 @@ type PlanVmReplaceParams struct {
 	NICQueues        *int64            `json:"nic_queues,omitzero"`
 	NICRing          *int64            `json:"nic_ring,omitzero"`
 	DiskCache        *string           `json:"disk_cache,omitzero"`
+	IoThreads        *bool             `json:"io_threads,omitzero"`
 	BootOrder        []string          `json:"boot_order,omitzero"`
 	SecureBoot       *bool             `json:"secure_boot,omitzero"`
 	Tpm              *bool             `json:"tpm,omitzero"`
@@ -551,6 +552,7 @@ type VmCreateParams struct {
 	NICQueues        *int64            `json:"nic_queues,omitzero"`
 	NICRing          *int64            `json:"nic_ring,omitzero"`
 	DiskCache        *string           `json:"disk_cache,omitzero"`
+	IoThreads        *bool             `json:"io_threads,omitzero"`
 	BootOrder        []string          `json:"boot_order,omitzero"`
 	SecureBoot       *bool             `json:"secure_boot,omitzero"`
 	Tpm              *bool             `json:"tpm,omitzero"`
@@ -676,6 +678,7 @@ type VmEditParams struct {
 	NICQueues        *int64            `json:"nic_queues,omitzero"`
 	NICRing          *int64            `json:"nic_ring,omitzero"`
 	DiskCache        *string           `json:"disk_cache,omitzero"`
+	IoThreads        *bool             `json:"io_threads,omitzero"`
 	BootOrder        []string          `json:"boot_order,omitzero"`
 	Vmgenid          *bool             `json:"vmgenid,omitzero"`
 	Uuid             *string           `json:"uuid,omitzero"`

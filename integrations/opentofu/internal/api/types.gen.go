@@ -1399,6 +1399,7 @@ type Vm struct {
 	NICQueues              *int64              `json:"nic_queues,omitzero"`
 	NICRing                *int64              `json:"nic_ring,omitzero"`
 	DiskCache              *string             `json:"disk_cache,omitzero"`
+	IoThreads              *bool               `json:"io_threads,omitzero"`
 	BootOrder              []string            `json:"boot_order,omitzero"`
 	SecureBoot             *bool               `json:"secure_boot,omitzero"`
 	Tpm                    *bool               `json:"tpm,omitzero"`
@@ -1475,6 +1476,7 @@ type Vm struct {
 	SecureBootCertificates []string            `json:"secure_boot_certificates,omitzero"`
 	SecureBootWarning      *string             `json:"secure_boot_warning,omitzero"`
 	EjectionWarning        *string             `json:"ejection_warning,omitzero"`
+	IoThreadsWarning       *string             `json:"io_threads_warning,omitzero"`
 	NumaNode               *int64              `json:"numa_node,omitzero"`
 	NumaWhy                *string             `json:"numa_why,omitzero"`
 	CPUSharesWarning       *string             `json:"cpu_shares_warning,omitzero"`
