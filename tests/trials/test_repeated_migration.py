@@ -45,7 +45,8 @@ def test_nothing_is_lost_to_and_from_an_earlier_release(commit: str, tmp_path: P
     python.chmod(0o755)
     with open_hosts(SETTINGS, second_checkout=tmp_path) as hosts:
         # The nodes have not met yet, so the first would give the VM what the second lacks.
-        migrate_repeatedly(hosts, 2 * len(LINKS_GBPS), vmgenid=False)
+        earlier = {"vmgenid": False, "disk_cache": "cached", "nic_ring": 256}
+        migrate_repeatedly(hosts, 2 * len(LINKS_GBPS), **earlier)
         mapped = [Path(f"/proc/{node.pid}/maps").read_text() for node in hosts.nodes]
         assert [str(release) in one for one in mapped] == [False, True]
 

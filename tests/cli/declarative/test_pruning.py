@@ -118,9 +118,8 @@ async def test_only_what_was_created_under_the_name_is_pruned(tmp_path):
         vms = {vm.name: vm for vm in orchestration.host.inventory.vms.values()}
         assert "managed_by" not in vms["safe"].model_dump_json()
         assert Vm.model_validate_json(vms["theirs"].model_dump_json()) == vms["theirs"]
-        safe, theirs = (
-            vms[one].model_copy(update={"vmgenid": False}) for one in ("safe", "theirs")
-        )
+        earlier = {"vmgenid": False, "disk_cache": "cached", "nics": ()}
+        safe, theirs = (vms[one].model_copy(update=earlier) for one in ("safe", "theirs"))
         assert required_version(safe) < required_version(theirs)
 
 

@@ -194,11 +194,12 @@ def former_nic(nic: Nic, terms: Terms) -> Nic | None:
 
 
 def _own_nic(nic: Nic, terms: Terms, notes: list[str]) -> Nic | None:
-    """Return the former NIC with the partner's model and rate limit, which need no grant."""
+    """Return the former NIC with the partner's model, ring and rate limit, which need no grant."""
     if (own := former_nic(nic, terms)) is None:
         return None
     if nic.model != own.model:
         own = own.model_copy(update={"model": nic.model, "queues": 1})
+    own = own.model_copy(update={"receive_ring": nic.receive_ring})
     if nic.network and own.network:  # No other NIC can have a limit.
         own = with_limits_of(nic, own)
     undone = {

@@ -168,6 +168,7 @@ def test_a_returning_vm_has_its_own_ancestors_and_not_the_partners():
         ({"limit_bits_per_second": 0}, {"limit_bits_per_second": 0}, ""),
         ({"model": "e1000e", "queues": 1}, {"model": "e1000e", "queues": 1}, ""),
         ({"kind": "user", "network": None, "limit_bits_per_second": 0}, {}, ""),
+        ({"receive_ring": 512}, {"receive_ring": 512}, ""),
         ({"ipv4": "10.1.0.6"}, {}, "addresses"),
         ({"publish": (PORT,)}, {}, "published ports"),
         ({"anti_spoofing": False, "trunk": ((2, 3),)}, {}, "trunk and exemption"),
@@ -180,6 +181,11 @@ def test_a_change_of_a_nic_comes_back_or_is_named(there, kept, undone):
     new, _, notes = adapt(vm(nics=(own.model_copy(update=there),)), back, [])
     assert new.nics == (own.model_copy(update=kept),)
     assert [undone in note for note in notes] == [True] * bool(undone)
+
+
+def test_a_nic_has_its_receive_ring_at_the_partner():
+    nic = LAN.model_copy(update={"receive_ring": 1024})
+    assert adapt(vm(nics=(nic,)), terms(), []).vm.nics[0].receive_ring == 1024
 
 
 def test_a_tested_vm_has_only_the_tests_networks():
