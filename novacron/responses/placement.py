@@ -117,6 +117,8 @@ class AutomaticMove(TypedDict):
 
 
 class NodeCpu(TypedDict):
+    """The CPU of one host, compared with the default CPU."""
+
     name: str
     cpu: Annotated[str, "The CPU's name, as the host's kernel has it."]
     accelerator: Annotated[str, "kvm or tcg; empty if it is not known yet."]
