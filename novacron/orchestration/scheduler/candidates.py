@@ -17,7 +17,11 @@ from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.vm_list import RUNNING_STATES
-from novacron.orchestration.scheduler.baseline import flags_lacking, possible_features
+from novacron.orchestration.scheduler.baseline import (
+    flags_lacking,
+    guaranteed_features,
+    possible_features,
+)
 from novacron.parsing.project_names import SEPARATOR
 from novacron.placement.default_cpu import BOOTS_WITHOUT, describe_flags, optional_flags
 from novacron.placement.hosts import (
@@ -42,7 +46,7 @@ from novacron.vm.devices.registry import required_packages
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu.address_space import required_host_bits
 from novacron.vm.settings import version_of_settings
-from novacron.vm.spec import Vm
+from novacron.vm.spec import Hardware, Vm
 from novacron.vm.storage.images.names import is_catalog_name
 from novacron.vm.versions import PROJECTS_SPEC_VERSION, required_version
 
@@ -161,6 +165,24 @@ def demands_of(vm: Vm) -> Demands:
 def flags_in_use(vm: Vm, own: HostStatus) -> frozenset[str]:
     """Return the flags of the default CPU that *vm* has on its host, and needs to migrate live."""
     return optional_flags(vm) - flags_lacking(own, vm)
+
+
+def why_cpu_cannot_migrate(running: Hardware, source: HostStatus, host: HostStatus) -> str:
+    """Return why the CPU of a guest on *source* rules out *host*, as far as their reports tell."""
+    if host.id == source.id or not (host.has_qemu and host.is_probed and source.is_probed):
+        return ""
+    if host.accelerator != source.accelerator:
+        return "only one of the hosts has KVM"
+    if host.accelerator != "kvm":
+        return ""
+    if source.cpu_vendor and host.cpu_vendor and source.cpu_vendor != host.cpu_vendor:
+        return "the CPUs are of different vendors"
+    if running.cpu_model.partition(",")[0] in ("host", "max"):
+        seen = guaranteed_features(source)
+    else:
+        seen = (features(running.cpu_model) | optional_flags(running)) & possible_features(source)
+    lacking = seen - possible_features(host)
+    return f"the destination lacks {describe_flags(lacking)}" if lacking else ""
 
 
 def demands_of_new(request: CreateVm) -> Demands:

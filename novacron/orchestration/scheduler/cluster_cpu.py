@@ -12,6 +12,7 @@ from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.scheduler.baseline import guaranteed_features, shared_features
+from novacron.orchestration.scheduler.records import CPU_CAP, KEY, CpuCap
 from novacron.placement.default_cpu import FLAGS_OF_LEVELS, IN_MODEL, NewCpu, is_auto
 from novacron.placement.processors import AUTO, MITIGATIONS, expand_model, level_of
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
@@ -22,7 +23,6 @@ from novacron.vm.versions import SPEED_SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.orchestration.scheduler.records import CpuCap
 
 LOAD_SECONDS: Final = 5.0
 _HOST_MODELS: Final = ("host", "max", "base")
@@ -99,7 +99,6 @@ class ClusterCpu:
     async def _cap(self) -> CpuCap | None:
         if await self._cluster.load(LOAD_SECONDS) is None:
             return None
-        from novacron.orchestration.scheduler.records import CPU_CAP, KEY
 
         return self._cluster.view(CPU_CAP).get(KEY)
 
@@ -134,7 +133,6 @@ class ClusterCpu:
 
     async def set_cap(self, name: str) -> responses.ClusterCpu:
         """Cap the default CPU at *name*, or lift the cap if that is empty. Raises NovaCronError."""
-        from novacron.orchestration.scheduler.records import CPU_CAP, KEY
 
         cap = await self._look_up(name) if name else None
         if cap and (older := _older(await self._neighbours.query_changes(only=()))):
@@ -148,7 +146,6 @@ class ClusterCpu:
         return await self.view()
 
     async def _look_up(self, name: str) -> CpuCap:
-        from novacron.orchestration.scheduler.records import CpuCap
 
         if flags := FLAGS_OF_LEVELS.get(level := name.lower().replace("_", "-")):
             return CpuCap(name=level, flags=tuple(sorted(flags)))

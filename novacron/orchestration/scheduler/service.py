@@ -27,7 +27,6 @@ from novacron.orchestration.scheduler.candidates import (
 from novacron.orchestration.scheduler.cluster_cpu import note_on_cpu
 from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
 from novacron.orchestration.storage.images.fetcher import ImageFetcher
-from novacron.orchestration.vms.cpu_model import EditWithCpu
 from novacron.orchestration.vms.lifetimes import LifetimePredictor, VmLifetime
 from novacron.pacing import clock
 from novacron.parsing.project_names import short_name
@@ -56,6 +55,13 @@ class Ranking(Record):
     request: ResolvedRequest
     need: Need
     decision: PlacementDecision
+
+
+class _EditWithCpu(EditVm):
+    """An edit of the CPU model, with what the cluster adds to that. No caller can send one."""
+
+    cpu_flags: str = ""
+    paravirtual: bool = False
 
 
 class Platform(Record):
@@ -262,7 +268,7 @@ class Scheduler:
             # A client that sends back what it has read must not cost the VM its flags.
             cpu, is_sure = NewCpu(cpu.cpu_model, vm.cpu_flags, vm.paravirtual), True
         fields = dict(request) | cpu._asdict()
-        return EditWithCpu.model_construct(request.model_fields_set, **fields), is_sure
+        return _EditWithCpu.model_construct(request.model_fields_set, **fields), is_sure
 
     async def plan(self, request: OfVm) -> responses.Placement:
         """Rank all nodes, including this one, as hosts for a local VM."""

@@ -10,7 +10,6 @@ from novacron.files.stored import new_id
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.relations import check_same_project
 from novacron.orchestration.host.vm_references import referenced_vm
-from novacron.orchestration.vms.cpu_model import EditWithCpu
 from novacron.orchestration.vms.device_models import (
     check_boot_disk,
     with_checked_boot_order,
@@ -131,8 +130,8 @@ def _build_first_nic(request: CreateVm) -> Nic:
 def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
     """Return *vm* with *request* applied; VmNotFoundError, VmInvalidError for a bad ``after``."""
     changes = _requested_settings(request, request.name or vm.name, inventory)
-    if isinstance(request, EditWithCpu):
-        changes |= {"cpu_flags": request.cpu_flags, "paravirtual": request.paravirtual}
+    # The scheduler adds these to a request that has a CPU model.
+    changes |= request.model_dump(include={"cpu_flags", "paravirtual"})
     if request.publish is not None and vm.nics:
         ports = tuple(port.to_stored_port() for port in request.publish)
         changes["nics"] = with_published_ports(vm.nics, ports)

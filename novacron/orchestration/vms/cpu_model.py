@@ -6,7 +6,6 @@ import contextlib
 import logging
 from weakref import WeakKeyDictionary
 
-from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.host.cold_starts import next_cpu_model
 from novacron.orchestration.host.lesser_cpu import fitted_here
 from novacron.pacing import stalls
@@ -33,13 +32,6 @@ log = logging.getLogger("novacron.vm")
 
 QUERY_SECONDS = hang_timeout(1.0)
 """How long a VM's view waits for QEMU, before it goes without the features that are missing."""
-
-
-class EditWithCpu(EditVm):
-    """An edit of the CPU model, with what the cluster adds to that. No caller can send one."""
-
-    cpu_flags: str = ""
-    paravirtual: bool = False
 
 
 class CpuWarnings:

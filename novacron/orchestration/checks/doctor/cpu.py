@@ -15,16 +15,15 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.nodes.wiring import NodeServices
-from novacron.orchestration.scheduler.baseline import guaranteed_features, possible_features
-from novacron.placement.default_cpu import describe_flags, fitted, flags_lost, optional_flags
-from novacron.placement.processors import features
+from novacron.orchestration.scheduler.baseline import guaranteed_features
+from novacron.orchestration.scheduler.candidates import why_cpu_cannot_migrate
+from novacron.placement.default_cpu import fitted, flags_lost
 from novacron.record import Record
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Hardware
 
 MAX_NAMES: Final = 10
 MAX_PROBLEMS: Final = 5
-_HOST_MODELS: Final = ("host", "max")
 
 
 class RunningCpu(Record):
@@ -65,7 +64,7 @@ def judge_cpus(vms: Sequence[RunningCpu], hosts: Sequence[HostStatus]) -> Findin
     stuck: dict[str, set[tuple[str, str]]] = defaultdict(set)
     for group in alike.values():
         for host in hosts:
-            if why := _why_stuck(group[0], host):
+            if why := why_cpu_cannot_migrate(group[0].running, group[0].host, host):
                 stuck[why].update((vm.name, host.name) for vm in group)
     problems = sorted(
         f"{_names(vm for vm, _ in pairs)} cannot migrate live to "
@@ -91,26 +90,6 @@ def judge_cpus(vms: Sequence[RunningCpu], hosts: Sequence[HostStatus]) -> Findin
             "`novacron vm edit NAME --cpu-model auto`",
         )
     return ok("every host has the CPU flags of every running VM")
-
-
-def _why_stuck(vm: RunningCpu, host: HostStatus) -> str:
-    source = vm.host
-    if host.id == source.id or not (host.has_qemu and host.is_probed and source.is_probed):
-        return ""
-    if host.accelerator != source.accelerator:
-        return "only one of the hosts has KVM"
-    if host.accelerator != "kvm":
-        return ""
-    if source.cpu_vendor and host.cpu_vendor and source.cpu_vendor != host.cpu_vendor:
-        return "the CPUs are of different vendors"
-    if vm.running.cpu_model.partition(",")[0] in _HOST_MODELS:
-        seen = guaranteed_features(source)
-    else:
-        seen = (features(vm.running.cpu_model) | optional_flags(vm.running)) & possible_features(
-            source
-        )
-    lacking = seen - possible_features(host)
-    return f"the destination lacks {describe_flags(lacking)}" if lacking else ""
 
 
 def _names(names: Iterable[str]) -> str:
