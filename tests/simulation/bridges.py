@@ -8,6 +8,7 @@ from novacron.orchestration.availability.outages import checks
 from novacron.orchestration.migration import harms
 from novacron.vm.networks import tap
 from novacron.vm.networks.kernel.uplinks import Link
+from novacron.vm.networks.messages import PortDescriptors
 from tests.simulation.scheduler import current_host
 
 BRIDGES = BRIDGE, RARE_BRIDGE = "br0", "br1"
@@ -18,6 +19,9 @@ def equip_world(world):
     world.vm_settings["bridges"] = BRIDGES
     tap.exists = lambda interface: interface in BRIDGES
     tap.open_tap = lambda bridge: os.open(os.devnull, os.O_RDWR)  # No guest sends a frame.
+    tap.open_queues = lambda bridge, queues: PortDescriptors(
+        tuple(tap.open_tap(bridge) for _ in range(queues)), ()
+    )
     checks.read_links = harms.read_links = _read_links
 
 
