@@ -331,16 +331,17 @@ static int obey(u8 command, const u32 *numbers)
     return 0;
 }
 
-static int read_commands(void)
+/* Obeys at most one command, so that interrupts can arrive between any two responses. */
+static int read_command(void)
 {
     static u32 numbers[8], count;
     static u8 command;
-    int is_stopping = 0;
     while (in8(SERIAL + 5) & 1) {
         u8 character = in8(SERIAL);
         if (character == '\n') {
-            is_stopping = obey(command, numbers);
             count = 0;
+            raised[SERIAL_VECTOR] = 1;
+            return obey(command, numbers);
         } else if (character == ' ') {
             numbers[++count & 7] = 0;
         } else if (count) {
@@ -349,7 +350,7 @@ static int read_commands(void)
             command = character;
         }
     }
-    return is_stopping;
+    return 0;
 }
 
 static void open_interrupts(void)
@@ -392,7 +393,7 @@ void run(void)
         if (raised[SERIAL_VECTOR]) {
             raised[SERIAL_VECTOR] = 0;
             was_raised = 1;
-            is_stopping |= read_commands();
+            is_stopping |= read_command();
         }
         if (is_stopping && !in_flight) {
             is_stopping = 0;

@@ -63,18 +63,19 @@ class BusyQemu:
                 return response["return"]
         raise EOFError((self.folder / "qemu.log").read_text())
 
-    def count_losses(self, pauses: int, enough: int | None = None) -> tuple[int, int]:
+    def count_losses(self, pauses: int) -> tuple[int, int]:
         """Return the lost interrupts and the pauses, of which only those of a busy guest count.
 
         A pause delivers every interrupt that QEMU still has, so no time tells late from lost.
         """
         lost, done, before = 0, 0, self.guest.ask()
-        while (done < pauses or before.unannounced) and lost != enough:
+        while done < pauses or before.unannounced:
             self.execute("stop")
             self.execute("cont")
             now = self.guest.ask()
             done += now.completed != before.completed
-            if now.unannounced and now == before:
+            # The guest may have had its interrupts disabled since before the pause, but not for two responses.
+            if now.unannounced and now == before == self.guest.ask():
                 lost += 1
                 now = self.guest.ask("i")
             before = now

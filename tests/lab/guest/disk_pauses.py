@@ -34,6 +34,7 @@ def ceph(monkeypatch: pytest.MonkeyPatch) -> Iterator[Ceph]:
 @pytest.fixture(autouse=True)
 def _disks_with_direct_io(tmp_path: Path) -> Iterator[None]:
     """Put an ext4 on a loop device under the test's directory."""
+    subprocess.run(["modprobe", "--all", "loop", "ext4", "crc32c_generic"], check=True)
     image = tmp_path.with_suffix(".ext4")
     subprocess.run(["mkfs.ext4", "-q", image, "32M"], check=True)
     subprocess.run(["mount", "-o", "loop", image, tmp_path], check=True)
