@@ -19,7 +19,7 @@ TASK_ID = "c0ffee00-3c1d-4d5a-8a5e-6f2b7c8d9e0f"
 ADMIN_ACTIONS = {
     *("cluster.shutdown", "cluster.test", "site.migrate"),
     *("node.address.set", "node.address.remove"),
-    *("cluster.data_network.set", "cluster.data_network.remove"),
+    *("cluster.data_network.set", "cluster.data_network.remove", "cluster.cpu.set"),
 }
 
 
