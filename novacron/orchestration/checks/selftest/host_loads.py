@@ -36,6 +36,7 @@ CALL_SECONDS: Final = WORK_SECONDS + hang_timeout(30.0)
 LOOPBACK: Final = "127.0.0.1"
 HUGE_PAGES: Final = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 NO_DEVICE: Final = "only QEMU's own client reaches this pool, so the host has no device to compare"
+NO_DEVICE_REMEDY: Final = "compare with `rbd bench`; on QEMU 10, `--io-threads` gives each disk in Ceph a thread of its own"
 
 
 class Request(PeerMessage):
@@ -62,6 +63,7 @@ class HostRates(PeerMessage):
     """By load, one for each round."""
     why_none: str = ""
     """Why this host cannot run the loads, although its guests may."""
+    remedy: str = ""
     has_huge_pages: bool = True
     is_cached: bool = False
     """Whether the guest's disk goes through the page cache, which the host's loads never do."""
@@ -132,7 +134,7 @@ class HostLoads:
                     async with self._turn:
                         return await work(caller, request)
                 except (LoadError, VmCapacityError) as exc:
-                    return HostRates(why_none=f"{exc.what}: {exc.why}")
+                    return HostRates(why_none=f"{exc.what}: {exc.why}", remedy=exc.remedy)
             return HostRates(why_none=f"the host's loads took over {WORK_SECONDS:g} s")
 
         return serve
@@ -151,7 +153,7 @@ class HostLoads:
         rates: dict[str, list[float]] = {load: [] for load in get_args(DiskLoad)}
         async with driver_for(self._pools, request.pool).scratch(loads.AREA_BYTES) as path:
             if path is None:
-                return HostRates(why_none=NO_DEVICE)
+                return HostRates(why_none=NO_DEVICE, remedy=NO_DEVICE_REMEDY)
             await load_program.run(loads.fill_arguments(str(path)))
             for load in get_args(DiskLoad) * loads.ROUNDS:
                 rates[load].append(await load_program.rate(loads.disk_arguments(load, str(path))))
@@ -202,4 +204,9 @@ class HostLoads:
 
 
 async def _send_to(address: str, port: int) -> HostRates:
-    return HostRates(rates={"send": [await load_program.rate(loads.send_arguments(address, port))]})
+    try:
+        rate = await load_program.rate(loads.send_arguments(address, port))
+    except LoadError as exc:
+        remedy = "if a firewall blocks the port, which is random, open TCP between the hosts for the test"
+        return HostRates(why_none=f"between the hosts: {exc.why}", remedy=remedy)
+    return HostRates(rates={"send": [rate]})

@@ -30,8 +30,6 @@ class Circumstances(Record):
     """Why the guest does not keep to one NUMA node, if its host has several."""
     is_cached: bool = False
     """Whether the disk goes through the host's page cache."""
-    lacks_io_threads: bool = False
-    """Only if the host offers them."""
     is_user_network: bool = False
     hosts_without_vhost: Sequence[str] = ()
     is_encrypted: bool = False
@@ -76,19 +74,12 @@ def _find_causes(subject: speed_ratios.Subject, seen: Circumstances) -> Iterator
             "speed.numa",
             f"`--numa auto` has not kept the guest on one NUMA node ({seen.numa_why}): free memory and CPUs of the host, and restart or migrate its VMs",
         )
-    if subject in (speed_ratios.RANDOM_IO, speed_ratios.SEQUENTIAL_IO):
-        yield from _find_disk_causes(seen)
+    if subject in (speed_ratios.RANDOM_IO, speed_ratios.SEQUENTIAL_IO) and seen.is_cached:
+        yield Cause("speed.disk_cache", "bypass the host's page cache with `--disk-cache direct`")
     if subject.check == speed_ratios.NETWORK.check:
         yield from _find_network_causes(seen)
     if seen.is_nested and not seen.emulating_hosts:
         yield Cause("speed.nested", "the host is itself a VM: run NovaCron on hardware")
-
-
-def _find_disk_causes(seen: Circumstances) -> Iterator[Cause]:
-    if seen.is_cached:
-        yield Cause("speed.disk_cache", "bypass the host's page cache with `--disk-cache direct`")
-    if seen.lacks_io_threads:
-        yield Cause("speed.io_threads", "give the disks threads of their own with `--io-threads`")
 
 
 def _find_network_causes(seen: Circumstances) -> Iterator[Cause]:

@@ -60,7 +60,9 @@ def judge(
     check.figures.update(found.figures)
     summary = "; ".join(filter(None, (found.summary, remark)))
     if host.why_none:
-        check.end("left_out", "speed.no_host_rate", f"{summary}; no ratio: {host.why_none}")
+        check.end(
+            "left_out", "speed.no_host_rate", f"{summary}; no ratio: {host.why_none}", host.remedy
+        )
     elif found.has_gap:
         cause = speed_advice.explain(subject, seen)
         check.end("warning", cause.code, summary, cause.remedy)

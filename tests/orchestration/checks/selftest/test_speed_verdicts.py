@@ -43,9 +43,9 @@ def test_a_gap_in_either_figure_is_a_warning():
 
 
 def test_without_the_rates_of_the_host_there_is_neither_a_ratio_nor_a_pass():
-    rounds = [HostRates(rates={"random-read": [1]}), HostRates(why_none="no device")]
+    rounds = [HostRates(rates={"random-read": [1]}), HostRates(why_none="no device", remedy="look")]
     check = verdict(merge(rounds))
-    assert check["status"] == "left_out"
+    assert (check["status"], check["remedy"]) == ("left_out", "look")
     assert check["summary"] == "read 9,000 IOPS, write 2,000 IOPS; no ratio: no device"
     assert [*check["figures"]] == [
         f"{verb}_guest_requests_per_second" for verb in ("read", "write")
@@ -79,7 +79,6 @@ def test_the_network_is_measured_in_bits():
         (speed_ratios.MEMORY, {"numa_why": "no node had room"}, "numa", "--numa auto"),
         (speed_ratios.MEMORY, {"is_nested": True}, "nested", "itself a VM"),
         (speed_ratios.SEQUENTIAL_IO, {"is_cached": True}, "disk_cache", "--disk-cache direct"),
-        (speed_ratios.RANDOM_IO, {"lacks_io_threads": True}, "io_threads", "--io-threads"),
         (
             speed_ratios.LOOPBACK_NETWORK,
             {"is_user_network": True},
