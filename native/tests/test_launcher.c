@@ -97,6 +97,10 @@ static void test_nonsense_is_refused(void)
     CHECK(says("error unknown", FIELDS("memory")));
     CHECK(says("error unknown", FIELDS("forget\0one")));
     CHECK(says("error invalid", FIELDS("watch")));
+    CHECK(strstr(ask(FIELDS("schedule\0one\0"), 0), "schedule requires") != NULL);
+    CHECK(strstr(ask(FIELDS("schedule\0../one\0\0"), 0), "schedule requires") != NULL);
+    /* This launcher has no cgroups, and must not say that the shares have arrived. */
+    CHECK(strstr(ask(FIELDS("schedule\0one\000200\0"), 0), "cannot write to its cgroup") != NULL);
     CHECK(strcmp(ask(FIELDS("watch\0many\0one\0\0"), 0), "ok") == 0);
     CHECK(says("error unknown", FIELDS("kill\0one\0"
                                        "9")));

@@ -128,8 +128,9 @@ def manage_projects_and_quotas(site: Site) -> None:
     assert node.ask("projects/shop")["allows"] == ["pci"]
 
     browser.click("Edit")
-    confirm(browser, "Save", {"vCPUs": "", "PCI": False})
+    confirm(browser, "Save", {"vCPUs": "", "PCI": False, "Most CPU shares": "400"})
     shop = node.ask("projects/shop")
+    assert shop["max_cpu_shares"] == 400
     assert shop["quota"] == {"vms": 1, "cpus": None, "memory_bytes": 3 << 29, "disk_bytes": None}
     assert (shop["allows"], shop["images"], shop["description"]) == ([], ["base"], MARKUP)
     browser.click("Map group")

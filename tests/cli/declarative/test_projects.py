@@ -22,7 +22,7 @@ UNCHANGED = "nothing to change\n"
 TEAMS = """
 networks: {office: {subnets: 10.10.0.0/24}}
 projects:
-  Blog: {networks: Office, images: [default_base], pools: [team]}
+  Blog: {networks: Office, images: [default_base], pools: [team], max_cpu_shares: 400}
 """
 SHOP = """
 name: base
@@ -69,6 +69,7 @@ def an_administrator_declares_projects(cluster):
     assert cluster.names("projects") == ["blog", "default"]
     cluster.apply(SHOP)
     assert (cluster.apply(TEAMS), cluster.apply(SHOP)) == (UNCHANGED, UNCHANGED)
+    assert cluster.ask("projects/blog")["max_cpu_shares"] == 400
     shop = cluster.ask("projects/shop")
     assert shop["quota"] == {"vms": 3, "cpus": 4, "memory_bytes": 2**30, "disk_bytes": 20 * 2**20}
     assert (shop["networks"], shop["images"]) == (["office", "shop_lan"], ["base"])

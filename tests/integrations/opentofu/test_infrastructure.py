@@ -206,6 +206,7 @@ def test_a_project_is_renamed_in_place_with_its_grants(cluster, tofu, new_worksp
     cluster.first.run("group", "map", "/org/Dev", "--role", "viewer")
     limits = {"vms": 5, "cpus": 0, "memory": '"4096M"', "disk": '"2T"', "description": '"Ü"'}
     rights = {"pools": '["Team"]', "images": '["default_shared"]', "allow": '["all"]'}
+    rights["max_cpu_shares"] = "400"
 
     def grants(role):
         common = {"project": "novacron_project.lab.name", "role": f'"{role}"'}
@@ -217,7 +218,7 @@ def test_a_project_is_renamed_in_place_with_its_grants(cluster, tofu, new_worksp
     found = cluster.first.ask("projects/lab")
     assert found["quota"] == {"vms": 5, "cpus": 0, "memory_bytes": 2**32, "disk_bytes": 2**41}
     assert (found["pools"], found["images"]) == (["team"], ["shared"])
-    assert found["allows"] == sorted(get_args(HostAccess))
+    assert (found["allows"], found["max_cpu_shares"]) == (sorted(get_args(HostAccess)), 400)
     tofu.assert_empty_plan(lab.replace("4096M", "4G").replace("default_", "") + grants("Viewer"))
 
     other = new_workspace()
@@ -241,7 +242,7 @@ def test_a_project_is_renamed_in_place_with_its_grants(cluster, tofu, new_worksp
     tofu.apply()
     works = cluster.first.ask("projects/works")
     assert (works["id"], works["pools"], works["description"]) == (found["id"], [], "")
-    assert set(works["quota"].values()) == {None}
+    assert (set(works["quota"].values()), works["max_cpu_shares"]) == ({None}, 0)
     assert cluster.first.ask("projects/works/members") == {
         "users": [{"name": "bob", "role": "operator"}],
         "groups": [{"name": "/org/Dev", "role": "operator"}],
