@@ -302,7 +302,7 @@ class Vm(Planned, OtherSettings, VmSummary):
     numa_node: NotRequired[int | None]
     """The host's NUMA node that the running VM prefers; null without one, as on a host with one node."""
     numa_why: NotRequired[str]
-    """Why the running VM has no NUMA node, or why its vCPUs do not keep to it; or empty."""
+    """Why the running VM has no NUMA node, or why its vCPUs or its memory are not all there; or empty."""
     cpu_shares_warning: NotRequired[str]
     """Why the running VM does not have its CPU shares, and what to do; or empty."""
     kernel: Annotated[str | None, "Id of the kernel image for direct boot."]

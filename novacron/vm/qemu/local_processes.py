@@ -31,6 +31,7 @@ _UNRELATED_THREADS = (b"CPU ", b"ALL CPUs", b"kvm-")
 
 connect = unix_sockets.connect
 listener_pid = unix_sockets.listener_pid
+memory_by_node = scheduling_facts.memory_by_node
 numa_nodes = scheduling_facts.numa_nodes
 scheduling = scheduling_facts.scheduling
 

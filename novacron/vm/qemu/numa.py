@@ -7,15 +7,17 @@ kill a guest that outgrows the node, and miss the pages that a migration writes 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from novacron.record import Record
+from novacron.units import MIB
 
 CROWDED: Final = 0.8
 """The share of a node's CPU time from which the VMs that are confined to it wait for each other."""
 CALM: Final = 0.6
 """The share down to which VMs are released, and up to which they return."""
+MIN_SPILL_BYTES: Final = 128 * MIB  # QEMU's own memory follows no policy.
 
 _PREFERENCE: Final = re.compile(
     r"\0-object\0memory-backend-[^\0]*,host-nodes=(\d{1,4}),policy=preferred"
@@ -100,6 +102,15 @@ def confine(node_cpus: int, loads: Sequence[Load]) -> list[bool]:
         while not is_within(kept, CALM):
             kept.discard(by_use.pop())
     return [index in kept for index in range(len(loads))]
+
+
+def describe_spill(node: int, bytes_by_node: Mapping[int, int]) -> str:
+    """Say how much of a VM's memory is not on its *node*, unless that is little."""
+    total_bytes = sum(bytes_by_node.values())
+    spilled_bytes = total_bytes - bytes_by_node.get(node, 0)
+    if spilled_bytes < max(MIN_SPILL_BYTES, total_bytes / 20):
+        return ""
+    return f"{100 * spilled_bytes // total_bytes} % of its memory is on other nodes, as this one was full"
 
 
 def backend_options(node: int | None) -> str:

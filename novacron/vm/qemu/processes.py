@@ -126,6 +126,9 @@ class Processes(Protocol):
     def scheduling(self, pid: int) -> Scheduling:
         """Return a process's CPUs and CPU shares. Blocks."""
 
+    def memory_by_node(self, pid: int) -> dict[int, int]:
+        """Return the bytes that a QEMU has on each NUMA node; empty without a cgroup. Blocks."""
+
     def numa_nodes(self) -> list[NumaNode]:
         """Return the host's NUMA nodes; none if its kernel has no NUMA."""
 

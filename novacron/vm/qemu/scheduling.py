@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -37,6 +38,7 @@ log = logging.getLogger("novacron.vm")
 TIMEOUT_SECONDS: Final = hang_timeout(3.0)
 """Short, because a start or an edit waits. :meth:`VmScheduling.reconcile` catches up."""
 PROBE_TIMEOUT_SECONDS: Final = hang_timeout(10.0)
+PROBE_AGAIN_SECONDS: Final = 60.0  # So that many starts do not each wait for a probe that fails.
 _MISSING_DEVICE: Final = "end-of-probe"
 _NO_CONTROLLER: Final = "the VM launcher has no cgroup v2 with the {} controller on this host"
 _DELEGATE: Final = f"run the launcher as {UNIT} under cgroup v2"
@@ -45,7 +47,7 @@ _DELEGATE: Final = f"run the launcher as {UNIT} under cgroup v2"
 class SchedulingReport(Record):
     numa_node: int | None = None
     numa_why: str = ""
-    """Why the VM has no node, or why its vCPUs do not keep to it."""
+    """Why the VM has no node, or why its vCPUs or its memory are not all there."""
     shares_warning: str = ""
 
 
@@ -73,6 +75,7 @@ class VmScheduling:
         self._allowed: Scheduling | None = None
         """The launcher's own CPUs and nodes, to which an operator may have limited all VMs."""
         self._probed: tuple[str, str] | None = None
+        self._refusal, self._probe_again_at = "", math.inf
         self._probe_lock = trio.Lock()
 
     @cached_property
@@ -228,7 +231,11 @@ class VmScheduling:
         elif found.weight not in (0, tenant.shares):
             why = tenant.failure or "the node is about to correct that"
             warning = f"the VM has {found.weight} CPU shares instead of {tenant.shares}: {why}"
-        return SchedulingReport(*self._describe_node(guest, found), warning)
+        node, why = self._describe_node(guest, found)
+        if node is not None:
+            used = await trio.to_thread.run_sync(self._processes.memory_by_node, guest.process.pid)
+            why = "; ".join(filter(None, (why, numa.describe_spill(node, used))))
+        return SchedulingReport(node, why, warning)
 
     def _describe_node(self, guest: Guest, found: Scheduling) -> tuple[int | None, str]:
         tenant, nodes = self._tenants[guest], self._nodes()
@@ -250,11 +257,14 @@ class VmScheduling:
         return tenant.shares == DEFAULT_CPU_SHARES and not self._has_several_nodes
 
     def _running(self) -> list[Guest]:
-        guests = [*self._tenants]
-        for guest in guests:
-            if not guest.is_alive:
-                self._tenants[guest].is_settled = True
-        return [guest for guest in guests if guest.is_alive]
+        """Return the guests that still run, and stop looking after the others."""
+        running = []
+        for guest, tenant in [*self._tenants.items()]:
+            if guest.is_alive:
+                running.append(guest)
+            else:
+                tenant.is_settled = True
+        return running
 
     def _online_cpus(self) -> frozenset[int]:
         return _cpus_of(self._processes.numa_nodes())
@@ -310,11 +320,13 @@ class VmScheduling:
         if len(usable := [one for one in self._nodes() if one.cpus and one.memory_bytes]) < 2:
             return "the VM launcher is limited to the CPUs or memory of one node"
         async with self._probe_lock:
-            if self._probed != (qemu.path, qemu.text):
-                if why := await self._why_qemu_refuses(qemu, usable[0].id):
-                    return f"QEMU cannot prefer a node: {why}"
+            if self._probed != (qemu.path, qemu.text) or trio.current_time() > self._probe_again_at:
+                why = self._refusal = await self._why_qemu_refuses(qemu, usable[0].id)
                 self._probed = qemu.path, qemu.text
-        return ""
+                self._probe_again_at = trio.current_time() + (
+                    PROBE_AGAIN_SECONDS if why else math.inf
+                )
+        return self._refusal and f"QEMU cannot prefer a node: {self._refusal}"
 
     async def _why_qemu_refuses(self, qemu: Qemu, node: int) -> str:
         """A QEMU without libnuma, or under a filter against mbind(2), would not start the VM."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from pathlib import Path
 
 from novacron.environment.probes.hardware import NUMA_NODES_DIR, parse_cpu_list
@@ -37,12 +38,26 @@ def scheduling(pid: int) -> Scheduling:
     status = _read(PROC / str(pid) / "status")
     lists = dict(re.findall(r"^(Cpus|Mems)_allowed_list:\s*(\S+)", status, re.MULTILINE))
     cpus, nodes = (frozenset(parse_cpu_list(lists.get(name, ""))) for name in ("Cpus", "Mems"))
-    if found := _OWN_GROUP.search(_read(PROC / str(pid) / "cgroup")):
-        for group in (mount / found[1] for mount in CGROUP_MOUNTS):
-            if controllers := _read(group.parent / "cgroup.controllers").split():
-                weight = _read(group / "cpu.weight")
-                return Scheduling(cpus, nodes, int(weight or 0), "cpuset" in controllers)
-    return Scheduling(cpus, nodes)
+    if (group := _own_group(pid)) is None:
+        return Scheduling(cpus, nodes)
+    has_cpuset = "cpuset" in _read(group.parent / "cgroup.controllers").split()
+    return Scheduling(cpus, nodes, int(_read(group / "cpu.weight") or 0), has_cpuset)
+
+
+def memory_by_node(pid: int) -> dict[int, int]:
+    # Not from numa_maps, for which the kernel walks all page tables of the guest.
+    found: Counter[int] = Counter()
+    if group := _own_group(pid):
+        for line in _read(group / "memory.numa_stat").splitlines():
+            if line.startswith(("anon ", "shmem ")):
+                found.update({int(id): int(size) for id, size in re.findall(r"N(\d+)=(\d+)", line)})
+    return found
+
+
+def _own_group(pid: int) -> Path | None:
+    found = _OWN_GROUP.search(_read(PROC / str(pid) / "cgroup"))
+    groups = [mount / found[1] for mount in CGROUP_MOUNTS] if found else []
+    return next((one for one in groups if _read(one.parent / "cgroup.controllers")), None)
 
 
 def _read(path: Path) -> str:

@@ -17,6 +17,7 @@ import trio
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.frame.requests import EditVm
 from novacron.orchestration.migration.requests import MigrateVm
+from novacron.vm.qemu import local_processes
 from novacron.vm.qemu.launcher import PROGRAM
 from tests.lab.guest.test_control_groups import MOUNT
 from tests.lab.guest.test_control_groups import delegated as delegated
@@ -27,7 +28,7 @@ from tests.vm_names import vm_named
 from tests.waiting import wait_until
 
 CPUS = {0: {0, 1}, 1: {2, 3}, None: {0, 1, 2, 3}}
-RAM_MIB, DIMM_MIB, WRITTEN_MIB = 96, 128, 16
+RAM_MIB, DIMM_MIB, WRITTEN_MIB = 64, 128, 4
 GROWING = {"memory_bytes": RAM_MIB * MIB, "max_cpus": 4, "max_memory_bytes": 2048 * MIB}
 FIRST_DIMM_ADDRESS = 2**32
 SPIN = b"\xeb\xfe".ljust(510, b"\0") + b"\x55\xaa"  # a boot sector that jumps to itself
@@ -37,7 +38,6 @@ SPIN = b"\xeb\xfe".ljust(510, b"\0") + b"\x55\xaa"  # a boot sector that jumps t
 def pair(delegated, hosts):
     """Two nodes, each with a launcher in a cgroup as systemd delegates it."""
     Path("/proc/sys/kernel/numa_balancing").write_text("0")
-    Path("/proc/sys/vm/drop_caches").write_text("1")
     (delegated / "cgroup.subtree_control").write_text("+memory +cpu +pids +cpuset")
     with contextlib.ExitStack() as stack:
         for host in hosts:
@@ -61,6 +61,12 @@ def remove(group, launcher, host):
 
 def guest_of(parts, name):
     return parts.power.state(vm_named(parts.inventory, name).id).guest
+
+
+async def create_idle(parts, name, **more):
+    """Paused, because firmware that is emulated twice would take most of the host's time."""
+    await create(parts, name, **more)
+    await guest_of(parts, name).pause()
 
 
 def cgroup_of(parts, name):
@@ -118,12 +124,14 @@ async def assert_on_node(parts, name, node, *guest_addresses):
         policy, mib = await placement(parts, name, address)
         assert (policy, [*mib]) == (f"prefer:{node}", [node])
         assert mib[node] >= WRITTEN_MIB
+        counted = local_processes.memory_by_node(guest_of(parts, name).process.pid)
+        assert counted[node] >= WRITTEN_MIB * MIB
 
 
 async def test_pages_are_on_the_chosen_node_after_a_start_a_growth_a_migration_and_a_restore(pair):
     both = 0, FIRST_DIMM_ADDRESS
     async with pair[0].running() as a, pair[1].running() as b:
-        await create(a, "web", cpu_shares=300, **GROWING)
+        await create_idle(a, "web", cpu_shares=300, **GROWING)
         await fill(a, "web", 32 * MIB, from_node=1)
         await assert_on_node(a, "web", 0, 0)
 
@@ -132,7 +140,7 @@ async def test_pages_are_on_the_chosen_node_after_a_start_a_growth_a_migration_a
         await assert_on_node(a, "web", 0, *both)
 
         # The destination chooses for itself, and its first node is taken.
-        await create(b, "small")
+        await create_idle(b, "small")
         await ended(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
         await assert_on_node(b, "web", 1, *both)
         assert (cgroup_of(b, "web") / "cpu.weight").read_text() == "300\n"
@@ -149,10 +157,10 @@ async def test_vms_spread_and_keep_their_nodes_over_a_restart_until_they_outgrow
     async with pair[0].running() as a:
         async with trio.open_nursery() as nursery:
             for name in names:
-                nursery.start_soon(lambda name=name: create(a, name, **GROWING))
+                nursery.start_soon(lambda name=name: create_idle(a, name, **GROWING))
         nodes = {name: (await shown_node(a, name))[0] for name in names}
         assert Counter(nodes.values()) == {0: 1, 1: 1}
-        await create(a, "large", cpus=3)
+        await create_idle(a, "large", cpus=3)
         assert await shown_node(a, "large") == (None, "the VM is larger than any node")
         assert ((await placement(a, "large"))[0], cpus_of(a, "large")) == ("default", CPUS[None])
         await a.power.stop(vm_named(a.inventory, "large"), force=True, timeout_seconds=0)
@@ -193,7 +201,7 @@ async def test_busy_vms_leave_a_crowded_node_while_the_other_idles_and_return(pa
     async with pair[0].running() as a:
         await bring(a, "spin", disk, "disk")
         # The idle one takes so much of its node that both others prefer the second.
-        await create(a, "idle", cpus=2, memory_bytes=400 * MIB)
+        await create_idle(a, "idle", cpus=2, memory_bytes=400 * MIB)
         await create(a, "one", image="spin", memory_bytes=32 * MIB)
         await create(a, "two", image="spin", memory_bytes=32 * MIB, cpus=2)
         assert [(await shown_node(a, name))[0] for name in ("idle", "one", "two")] == [0, 1, 1]

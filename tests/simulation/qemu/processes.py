@@ -134,6 +134,9 @@ class HostProcesses:
     def scheduling(self, pid):
         return Scheduling()
 
+    def memory_by_node(self, pid):
+        return {}
+
     def numa_nodes(self):
         return []
 

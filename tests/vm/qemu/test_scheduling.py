@@ -35,7 +35,7 @@ class Host:
             NumaNode(id, cpus, 16 * GIB, 16 * GIB) for id, cpus in enumerate((FIRST, SECOND))
         ]
         self.kernel = {LAUNCHER_PID: launcher}
-        self.guests, self.lines, self.cpu_seconds = {}, {}, {}
+        self.guests, self.lines, self.cpu_seconds, self.memory = {}, {}, {}, {}
         self.is_old, self.probe_output, self.requests = False, "'end-of-probe' is not valid", 0
         self.restart_node()
 
@@ -80,6 +80,9 @@ class Host:
 
     def scheduling(self, pid):
         return self.kernel[pid]
+
+    def memory_by_node(self, pid):
+        return self.memory
 
     def command_line(self, pid):
         return self.lines[pid]
@@ -129,6 +132,15 @@ async def test_a_busy_vm_leaves_its_crowded_node_and_returns():
     requests = host.requests
     await host.service.reconcile()
     assert host.requests == requests
+
+
+async def test_memory_that_has_spilled_to_another_node_is_reported():
+    host = Host()
+    guest = await host.start("web")
+    host.memory = {0: 3 * GIB, 1: GIB // 10}
+    assert await host.service.report(guest) == (0, "", "")
+    host.memory = {0: 3 * GIB, 1: GIB}
+    assert "25 % of its memory is on other nodes" in (await host.service.report(guest)).numa_why
 
 
 async def test_an_older_launcher_starts_the_vm_and_the_rest_follows_its_upgrade():
