@@ -107,7 +107,7 @@ async def placement(parts, name, guest_address=0):
     start = f"{await host_address(guest, guest_address):x} "
     lines = Path(f"/proc/{guest.process.pid}/numa_maps").read_text().splitlines()
     [line] = [one for one in lines if one.startswith(start)]
-    print(name, line)
+    print(name, line, flush=True)
     pages = {int(node): int(count) / 256 for node, count in re.findall(r" N(\d)=(\d+)", line)}
     return line.replace(" (many)", "").split()[1], pages
 
@@ -132,23 +132,27 @@ async def test_pages_are_on_the_chosen_node_after_a_start_a_growth_a_migration_a
     both = 0, FIRST_DIMM_ADDRESS
     async with pair[0].running() as a, pair[1].running() as b:
         await create_idle(a, "web", cpu_shares=300, **GROWING)
-        await fill(a, "web", 32 * MIB, from_node=1)
-        await assert_on_node(a, "web", 0, 0)
+        # The larger node comes first, and the kernel puts itself into one at random.
+        first, why = await shown_node(a, "web")
+        assert first is not None, why
+        second = 1 - first
+        await fill(a, "web", 32 * MIB, from_node=second)
+        await assert_on_node(a, "web", first, 0)
 
         await a.vms.edit(EditVm(vm="web", memory_bytes=(RAM_MIB + DIMM_MIB) * MIB))
-        await fill(a, "web", FIRST_DIMM_ADDRESS, from_node=1)
-        await assert_on_node(a, "web", 0, *both)
+        await fill(a, "web", FIRST_DIMM_ADDRESS, from_node=second)
+        await assert_on_node(a, "web", first, *both)
 
         # The destination chooses for itself, and its first node is taken.
         await create_idle(b, "small")
         await ended(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
-        await assert_on_node(b, "web", 1, *both)
+        await assert_on_node(b, "web", second, *both)
         assert (cgroup_of(b, "web") / "cpu.weight").read_text() == "300\n"
 
         await take(b, "saved", memory=True)
         await b.power.stop(vm_named(b.inventory, "small"), force=True, timeout_seconds=0)
         await restore(b, "saved")
-        await assert_on_node(b, "web", 0, *both)
+        await assert_on_node(b, "web", first, *both)
         assert (cgroup_of(b, "web") / "cpu.weight").read_text() == "300\n"
 
 
@@ -204,7 +208,8 @@ async def test_busy_vms_leave_a_crowded_node_while_the_other_idles_and_return(pa
         await create_idle(a, "idle", cpus=2, memory_bytes=400 * MIB)
         await create(a, "one", image="spin", memory_bytes=32 * MIB)
         await create(a, "two", image="spin", memory_bytes=32 * MIB, cpus=2)
-        assert [(await shown_node(a, name))[0] for name in ("idle", "one", "two")] == [0, 1, 1]
+        first, second, third = [(await shown_node(a, one))[0] for one in ("idle", "one", "two")]
+        assert second == third == 1 - first
 
         def released():
             return [name for name in ("one", "two") if cpus_of(a, name) == CPUS[None]]
@@ -212,7 +217,7 @@ async def test_busy_vms_leave_a_crowded_node_while_the_other_idles_and_return(pa
         await until(released, "a release")
         [name] = released()
         node, why = await shown_node(a, name)
-        assert (node, "its vCPUs use all nodes" in why) == (1, True)
+        assert (node, "its vCPUs use all nodes" in why) == (second, True)
         for name in ("one", "two"):
             await guest_of(a, name).pause()
         await until(lambda: not released(), "the return")
