@@ -131,9 +131,9 @@ async def test_shares_and_cpus_arrive_and_can_be_given_back(
 
 
 async def test_shares_divide_the_time_of_a_busy_cpu(launcher: Launcher) -> None:
-    pids = []
+    pids, place = [], str(launcher.socket.parent)
     for id, weight in (("light", 100), ("heavy", 400)):
-        child = await launcher.start(Launch(id, ("/bin/sh", "-c", "while :; do :; done"), "/"))
+        child = await launcher.start(Launch(id, ("/bin/sh", "-c", "while :; do :; done"), place))
         await launcher.schedule(id, weight, "1")
         pids.append(child.pid)
     before = local_processes.usage(pids)
