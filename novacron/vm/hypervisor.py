@@ -222,7 +222,8 @@ class Hypervisor:
                 pci_devices=devices,
                 noreserve=ram.needs_noreserve(),
             )
-            async with self.scheduling.choosing(vm, qemu, devices, disks_only=disks_only) as choice:
+            near = {one.numa_node for one in devices if one.numa_node is not None}
+            async with self.scheduling.choosing(vm, qemu, near, disks_only=disks_only) as choice:
                 context = context._replace(numa_node=choice.node)
                 guest = await self._start(
                     vm, qemu, context, deadline, guard, incoming=incoming, paused=paused

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
@@ -22,7 +22,6 @@ from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.vm.errors import VmError, VmUnavailableError
-from novacron.vm.passthrough.sysfs import HostDevice
 from novacron.vm.qemu import numa
 from novacron.vm.qemu.command_line import SANDBOX
 from novacron.vm.qemu.guest import Guest
@@ -106,9 +105,12 @@ class VmScheduling:
 
     @contextlib.asynccontextmanager
     async def choosing(
-        self, vm: Vm, qemu: Qemu, devices: Sequence[HostDevice], *, disks_only: bool
+        self, vm: Vm, qemu: Qemu, near: Collection[int], *, disks_only: bool
     ) -> AsyncIterator[Choice]:
-        """Choose a node for *vm*. Launch its QEMU and call :meth:`started` inside the block."""
+        """Choose a node for *vm*. Launch its QEMU and call :meth:`started` inside the block.
+
+        *near* are the nodes of its PCI devices.
+        """
         if disks_only or vm.numa == "off" or not self._has_several_nodes:
             yield Choice(None)
             return
@@ -123,7 +125,6 @@ class VmScheduling:
             for guest in self._running()
             if (node := self._home(guest, nodes))
         ]
-        near = {one.numa_node for one in devices if one.numa_node is not None}
         choice = numa.choose(size, nodes, [*residents, *self._starting], near)
         reserved = [] if choice.node is None else [(choice.node, size)]
         self._starting += reserved
