@@ -13,6 +13,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
+from bench import programs
 from bench.tofu import build_provider
 from tests.integrations.opentofu.pairs.chain import PAIRS, Chain
 from tests.integrations.opentofu.pairs.checks import ViolationError
@@ -68,6 +69,7 @@ def main(arguments: list[str] | None = None) -> int:
     args = parser.parse_args(arguments)
     say(f"seed {args.seed}")
     build_provider()
+    programs.tofu()  # Its installation needs a way out, which the cluster's network lacks.
     began = time.monotonic()
     lengths = [min(PAIRS, args.pairs - done) for done in range(0, args.pairs, PAIRS)]
     with running_world(args.jobs) as world, ThreadPoolExecutor(args.jobs) as pool:
