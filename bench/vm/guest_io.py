@@ -36,13 +36,14 @@ from bench.harness import BenchError, run_interleaved
 from guest.build import GuestError, run
 from guest.isolation import isolate_network
 from guest.node import Node, running
-from guest.virtio_load import MEMORY_BYTES, LoadGuest, build_kernel
+from guest.virtio_load import MEMORY_BYTES, LoadGuest, build_kernel, open_console
 
 MIB = 1024**2
 BRIDGE, TUNED_TAP = "br0", "tuned0"
 DISKS = 4
 FRAME_BYTES = 1514
 RECEIVE = "receive"
+RATIOS = {"to_tuned_qemu": "tuned", "to_cached": "cached"}
 
 
 class Cell(NamedTuple):
@@ -80,6 +81,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--runs", type=int, default=9, help="samples of each cell (default: %(default)s)")
     add("--seconds", type=float, default=0.4, help="length of a sample (default: %(default)s)")
     add("--disk-mib", type=int, default=512, help="size of each disk (default: %(default)s)")
+    add("--accelerator", default="auto", help="auto, kvm or tcg (default: %(default)s)")
     add("--directory", default="/var/tmp", help="where the disks are (default: %(default)s)")
 
 
@@ -87,7 +89,10 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     if os.geteuid() or not isolate_network():
         raise BenchError("it needs root, for a bridge in a network namespace of its own")
     try:
-        with _competitors(Path(args.directory), args.disk_mib) as (competitors, facts):
+        with _competitors(Path(args.directory), args.disk_mib, args.accelerator) as (
+            competitors,
+            facts,
+        ):
             rates = {cell.name: _measure_cell(cell, competitors, args) for cell in CELLS}
     except GuestError as exc:
         raise BenchError(str(exc)) from exc
@@ -96,16 +101,16 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
 
 def summarize(rates: dict[str, dict[str, list[float]]]) -> dict[str, Any]:
     """Return the result for the requests or frames per second of each cell and competitor."""
-    cells = {}
+    cells, ratios = {}, []
     for name, samples in rates.items():
         medians = {who: statistics.median(found) for who, found in samples.items()}
+        ratios.append({key: medians["node"] / medians[who] for key, who in RATIOS.items()})
         cells[name] = {f"{who}_per_second": round(rate) for who, rate in medians.items()} | {
-            "to_tuned_qemu": round(medians["node"] / medians["tuned"], 3),
-            "to_cached": round(medians["node"] / medians["cached"], 3),
+            key: round(ratio, 3) for key, ratio in ratios[-1].items()
         }
     means = {
-        f"mean_{key}": round(statistics.geometric_mean(one[key] for one in cells.values()), 3)
-        for key in ("to_tuned_qemu", "to_cached")
+        f"mean_{key}": round(statistics.geometric_mean(one[key] for one in ratios), 3)
+        for key in RATIOS
     }
     return {**means, "cells": cells}
 
@@ -115,14 +120,15 @@ def summarize(rates: dict[str, dict[str, list[float]]]) -> dict[str, Any]:
 
 @contextlib.contextmanager
 def _competitors(
-    directory: Path, disk_mib: int
+    directory: Path, disk_mib: int, accelerator: str
 ) -> Iterator[tuple[dict[str, Competitor], dict[str, Any]]]:
     """Yield the running guests, whose disks are full, and what the node's VM has got."""
     run("ip", "link", "add", BRIDGE, "up", "type", "bridge")
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=directory)))
         kernel = build_kernel(folder)
-        node = stack.enter_context(running(folder, vm__bridges=f'["{BRIDGE}"]'))
+        settings = {"vm__bridges": f'["{BRIDGE}"]', "vm__accelerator": accelerator}
+        node = stack.enter_context(running(folder, **settings))
         start = partial(_start_vm, stack, node, kernel, disk_mib)
         found = {"node": start("node")}
         [pid] = map(int, run("pgrep", "-f", f"guest=node,.*{folder}").split())
@@ -158,7 +164,7 @@ def _start_vm(
     [(_, tap)] = set(socket.if_nameindex()) - before
     files = [*node.data.glob(f"**/machines/{vm['id']}/*.qcow2")]
     assert len(files) == DISKS, files
-    return Competitor(stack.enter_context(LoadGuest(log.with_name("console"), log)), files, tap)
+    return Competitor(stack.enter_context(open_console(log.with_name("console"), log)), files, tap)
 
 
 def _start_tuned(
@@ -186,7 +192,7 @@ def _start_tuned(
     qemu = subprocess.Popen(command, cwd=folder, stdin=subprocess.DEVNULL, start_new_session=True)
     stack.callback(qemu.wait)
     stack.callback(qemu.kill)
-    guest = stack.enter_context(LoadGuest(folder / "console", folder / "console.log"))
+    guest = stack.enter_context(open_console(folder / "console", folder / "console.log"))
     run("ip", "link", "set", TUNED_TAP, "up", "master", BRIDGE)
     return Competitor(guest, files, TUNED_TAP)
 

@@ -26,7 +26,7 @@ def test_the_means_are_geometric_and_of_the_ratios_of_medians() -> None:
 @pytest.mark.root("needs a bridge")
 def test_every_cell_is_measured(tmp_path) -> None:
     options = "--json", "--runs=1", "--seconds=0.2", "--disk-mib=8", f"--directory={tmp_path}"
-    command = [sys.executable, "-m", "bench", "guest", *options]
+    command = [sys.executable, "-m", "bench", "guest", "--accelerator=tcg", *options]
     result = json.loads(
         subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
     )
