@@ -111,7 +111,8 @@ test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs, NFS and 
 	@$(if $(ARGS),,$(MAKE) test-lab ARGS="$(wildcard tests/lab/guest/san_*.py)")
 	@$(if $(ARGS),,$(MAKE) test-san)
 	@tests/install-packages mmdebstrap:mmdebstrap mkfs.xfs:xfsprogs
-	@$(BIN)/python -m pytest -v tests/guest/large_sectors.py $(ARGS) || [ $$? = 5 ]
+	@$(BIN)/python -m pytest -v tests/guest/large_sectors.py tests/guest/disk_pauses.py $(ARGS) || [ $$? = 5 ]
+	@$(BIN)/python -m pytest -v tests/guest/disk_pauses_kvm.py $(ARGS) || [ $$? = 5 ]
 	@$(BIN)/python -m pytest -v tests/guest/secure_boot.py tests/guest/tpm_shared_pools.py $(ARGS) || [ $$? = 5 ]
 	@$(BIN)/python -m pytest -v tests/guest/every_hardware.py tests/guest/memtest_migrations.py $(ARGS) || [ $$? = 5 ]
 	@tests/lab/prepare

@@ -10,6 +10,7 @@ from typing import NamedTuple, Self
 from guest.build import GuestError, run
 
 TIMEOUT_SECONDS = 300.0
+READY = b"ready\n"
 MEMORY_BYTES = 128 * 1024**2
 _OPTIONS = "-m32 -march=i686 -O2 -ffreestanding -fno-pic -fno-stack-protector -fcf-protection=none"
 # An emulator checks every write to a page that has code.
@@ -33,29 +34,25 @@ def build_kernel(folder: Path) -> Path:
     return kernel
 
 
-def connect(path: Path) -> socket.socket:
-    """Connect to a socket of a QEMU that may still be starting. Raises GuestError."""
-    connection, deadline = socket.socket(socket.AF_UNIX), time.monotonic() + TIMEOUT_SECONDS
-    while connection.connect_ex(str(path)):
+def open_console(console: Path, log: Path | None = None) -> LoadGuest:
+    """Connect to the guest's serial port. One that may still boot needs the *log* of that port."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while log and not (log.exists() and READY in log.read_bytes()):
         if time.monotonic() > deadline:
-            connection.close()
-            raise GuestError(f"QEMU does not listen on {path}")
+            raise GuestError(f"The guest has not booted; see {log}")
         time.sleep(0.02)
-    connection.settimeout(TIMEOUT_SECONDS)
-    return connection
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.connect(str(console))
+        return LoadGuest(connection.dup())
 
 
 class LoadGuest:
-    """The guest at the socket *console*. One that may still boot needs the *log* of that port."""
+    """Owns the *connection* to the serial port of a guest that has printed :data:`READY`."""
 
-    def __init__(self, console: Path, log: Path | None = None) -> None:
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while log and not (log.exists() and b"ready\n" in log.read_bytes()):
-            if time.monotonic() > deadline:
-                raise GuestError(f"The guest has not booted; see {log}")
-            time.sleep(0.02)
-        self._connection = connect(console)
-        self._lines = self._connection.makefile("rb")
+    def __init__(self, connection: socket.socket) -> None:
+        connection.settimeout(TIMEOUT_SECONDS)
+        self._connection = connection
+        self._lines = connection.makefile("rb")
 
     def __enter__(self) -> Self:
         return self

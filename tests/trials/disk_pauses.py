@@ -6,21 +6,23 @@ import contextlib
 import json
 import os
 import secrets
+import shlex
+import socket
 import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TextIO
 
-from guest.virtio_load import MEMORY_BYTES, LoadGuest, build_kernel, connect
+from guest.virtio_load import MEMORY_BYTES, READY, TIMEOUT_SECONDS, LoadGuest, build_kernel
 from tests.ceph import Ceph
+from tests.trials.kvm_lab import OUTSIDE, KvmLab
 
 DISK_MIB = 4
 
 
 class Setup(NamedTuple):
-    accelerator: str
-    environment: Mapping[str, str]
-    """Its ``PATH`` leads to the QEMU."""
+    lab: KvmLab | None  # None for an emulated guest on this machine
+    program: str
     io_thread: bool
 
 
@@ -43,11 +45,10 @@ def rbd_node(ceph: Ceph) -> dict[str, Any]:
 
 
 class BusyQemu:
-    def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
+    def __init__(self, folder: Path, guest: LoadGuest, monitor: TextIO) -> None:
         self.folder = folder
-        self.guest = stack.enter_context(LoadGuest(folder / "console", folder / "console.log"))
-        connection = stack.enter_context(connect(folder / "qmp"))
-        self._monitor = stack.enter_context(connection.makefile("rw"))
+        self.guest = guest
+        self._monitor = monitor
         self._monitor.readline()
         self.execute("qmp_capabilities")
         # With one request at a time, the guest depends on every interrupt.
@@ -61,7 +62,7 @@ class BusyQemu:
             if "event" not in response:
                 assert "return" in response, response
                 return response["return"]
-        raise EOFError((self.folder / "qemu.log").read_text())
+        raise EOFError("QEMU has ended")
 
     def count_losses(self, pauses: int) -> tuple[int, int]:
         """Return the lost interrupts and the pauses, of which only those of a busy guest count.
@@ -85,22 +86,40 @@ class BusyQemu:
 @contextlib.contextmanager
 def busy_qemu(folder: Path, setup: Setup, node: Mapping[str, Any]) -> Iterator[BusyQemu]:
     """Run a QEMU whose guest reads *node*, which gets the name ``disk``."""
-    command = [
-        # On one CPU, a thread that wakes another often has to make way for it, as on a busy host.
-        *("taskset", "--cpu-list", str(max(os.sched_getaffinity(0)))),
-        *("qemu-system-x86_64", "-nodefaults", "-display", "none", "-accel", setup.accelerator),
-        *("-m", f"{MEMORY_BYTES}B", "-kernel", str(build_kernel(folder))),
-        *("-qmp", "unix:qmp,server=on,wait=off", "-device", "isa-serial,chardev=console"),
-        *("-chardev", "socket,id=console,path=console,server=on,wait=off,logfile=console.log"),
-        *("-blockdev", json.dumps({**node, "node-name": "disk"})),
-        *("-object", "iothread,id=io"),
-        *("-device", "virtio-blk-pci,drive=disk" + (",iothread=io" if setup.io_thread else "")),
-    ]
+    lab, kernel = setup.lab, build_kernel(folder)
+    host = OUTSIDE if lab else "127.0.0.1"
     with contextlib.ExitStack() as stack:
-        log = stack.enter_context((folder / "qemu.log").open("w"))
-        qemu = subprocess.Popen(
-            command, cwd=folder, env=setup.environment, stdin=subprocess.DEVNULL, stderr=log
-        )
-        stack.callback(qemu.wait)
-        stack.callback(qemu.kill)
-        yield BusyQemu(folder, stack)
+        servers = [stack.enter_context(socket.create_server((host, 0))) for _ in range(2)]
+        console, monitor = (f"tcp:{host}:{one.getsockname()[1]},nodelay=on" for one in servers)
+        command = [
+            # On one CPU, a thread that wakes another often makes way for it, as on a busy host.
+            *("taskset", "--cpu-list", "1" if lab else str(max(os.sched_getaffinity(0)))),
+            *(setup.program, "-nodefaults", "-display", "none", "-accel", "kvm" if lab else "tcg"),
+            *("-m", f"{MEMORY_BYTES}B", "-kernel", str(kernel), "-serial", console),
+            *("-qmp", monitor, "-object", "iothread,id=io"),
+            *("-blockdev", json.dumps({**node, "node-name": "disk"})),
+            *("-device", "virtio-blk-pci,drive=disk" + (",iothread=io" if setup.io_thread else "")),
+        ]
+        if lab:
+            lab.copy(folder, kernel, *folder.glob("*.qcow2"))
+            lab.run(f"{shlex.join(command)} </dev/null &")
+            stack.callback(lab.run, "kill -KILL $!; wait")
+        else:
+            log = stack.enter_context((folder / "qemu.log").open("w"))
+            qemu = subprocess.Popen(command, cwd=folder, stdin=subprocess.DEVNULL, stderr=log)
+            stack.callback(qemu.wait)
+            stack.callback(qemu.kill)
+        serial, control = (stack.enter_context(_accept(one)) for one in servers)
+        with serial.makefile("rb", 0) as lines:
+            while (line := lines.readline()) != READY:
+                assert line, "QEMU has ended"
+        guest = stack.enter_context(LoadGuest(serial))
+        yield BusyQemu(folder, guest, stack.enter_context(control.makefile("rw")))
+
+
+def _accept(server: socket.socket) -> socket.socket:
+    server.settimeout(TIMEOUT_SECONDS)
+    connection, _ = server.accept()
+    connection.settimeout(TIMEOUT_SECONDS)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return connection

@@ -27,10 +27,10 @@ CHECKOUT = Path(__file__).resolve().parents[3]
 TESTS = "tests/lab/guest"
 IOMMU_TESTS = f"{TESTS}/pci_passthrough.py"
 NUMA_TESTS = f"{TESTS}/numa_nodes.py"
-KVM_TESTS = (f"{TESTS}/paravirtual_cpu.py", f"{TESTS}/disk_pauses.py")
+KVM_TESTS = f"{TESTS}/paravirtual_cpu.py"
 CLUSTER_TESTS = (
     NUMA_TESTS,
-    *KVM_TESTS,
+    KVM_TESTS,
     f"{TESTS}/networks_on_nodes.py",
     f"{TESTS}/nfs_lost_locks.py",
 )
@@ -67,7 +67,7 @@ def main(arguments: list[str]) -> int:
                 script,
                 iommu=any(IOMMU_TESTS in one for one in arguments),
                 numa=any(NUMA_TESTS in one for one in arguments),
-                kvm=any(file in one for file in KVM_TESTS for one in arguments),
+                kvm=any(KVM_TESTS in one for one in arguments),
                 cluster=any(file in one for file in CLUSTER_TESTS for one in arguments),
             ),
             _environment(laboratory, Path(folder)),

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from guest import qemu10
-from guest.virtio_load import MEMORY_BYTES, LoadGuest, build_kernel
+from guest.virtio_load import MEMORY_BYTES, build_kernel, open_console
 from novacron.orchestration.backups.requests import AddBackupTarget
 from novacron.orchestration.storage.ceph.requests import AddPool
 from novacron.orchestration.storage.requests import AddDisk, DeleteSnapshot, RestoreSnapshot
@@ -31,7 +31,7 @@ async def assert_busy(parts, command="?"):
     directory = parts.hypervisor.directory(vm_named(parts.inventory, "db").id)
 
     def wait_for_progress():
-        with LoadGuest(
+        with open_console(
             directory / CONSOLE, directory / CONSOLE_LOG if command != "?" else None
         ) as guest:
             before = guest.ask(command).completed
