@@ -171,6 +171,7 @@ nav:
       - reference/disk-claims.md
       - reference/figures.md
       - reference/figures-clusters.md
+      - reference/figures-guests.md
       - reference/figures-large-disks.md
       - reference/figures-trials.md
       - reference/figures-gate.md

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from novacron.vm.backups.index import Index
+from novacron.vm.qemu.disk_io import NATIVE_FILE_SYSTEMS
 from tests.ceph import Ceph, ceph_cluster
 from tests.host import builds, guests, manual, opentofu, self_test
 from tests.host.guests import boot_id, in_guest
@@ -191,6 +192,10 @@ def test_the_first_vm_of_the_guide_runs_as_its_own_user(host: Host) -> None:
     assert "memory-backend-ram" in options
     assert f"-device vmgenid,guid={web['generation_id']} " in options
     assert f"-uuid {web['guest_uuid']} " in options
+    assert (web["disk_cache"], web["nics"][0]["receive_ring"]) == ("auto", 1024)
+    assert "rx_queue_size=1024" in options
+    file_system = host.run("sudo findmnt -n -o FSTYPE --target /var/lib/novacron").split()[-1]
+    assert ('"aio":"native"' in options) == (file_system in NATIVE_FILE_SYSTEMS)
     host.novacron("vm delete web --force")
     assert not host.qemu_pids()
 

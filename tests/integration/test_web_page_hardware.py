@@ -29,6 +29,7 @@ def test_a_windows_vm_is_created_and_its_devices_are_changed(node, browser, tmp_
     look(browser, "devices")
     uuid = "7b1f0c5e-2a41-4d6b-9c33-0e5d8a6f1b20"
     fields = {"Boot order": "cdrom2, root", "Bus of root": "virtio", "NIC queues": "1"}
+    fields |= {"Disk cache": "direct", "NIC receive ring": "512"}
     submit(browser, "Save", fields | {"UUID": uuid})
     browser.wait_for_text(uuid)
     browser.wait_for_text(node.ask("vms/desk")["generation_id"])
@@ -55,6 +56,7 @@ def test_a_windows_vm_is_created_and_its_devices_are_changed(node, browser, tmp_
     look(browser, "cdroms")
     vm = node.ask("vms/desk")
     assert (vm["vmgenid"], vm["uuid"], vm["nic_queues"]) == (True, uuid, 1)
+    assert (vm["disk_cache"], vm["nic_ring"], vm["io_threads"]) == ("direct", 512, False)
     assert (vm["cpus"], vm["tpm"], vm["nics"][0]["model"]) == (2, False, "e1000e")
     assert (vm["disks"][0]["bus"], vm["disks"][0]["size_bytes"]) == ("virtio", 64 * 2**30)
 
