@@ -76,6 +76,11 @@ def fitted(hardware: H, offered: Set[str]) -> H:
     return hardware.model_copy(update={"cpu_model": model, "cpu_flags": flags})
 
 
+def with_cpu_of(other: Hardware, hardware: H) -> H:
+    """Return *hardware* with the CPU model and the flags of *other*."""
+    return hardware.model_copy(update={"cpu_model": other.cpu_model, "cpu_flags": other.cpu_flags})
+
+
 def flags_lost(stored: Hardware, running: Hardware) -> frozenset[str]:
     """Return the flags of the default CPU that a guest with the *running* hardware does not get."""
     return optional_flags(stored) - optional_flags(running) - features(running.cpu_model)

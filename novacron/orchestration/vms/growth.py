@@ -17,10 +17,12 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.lesser_cpu import fitted_here
 from novacron.orchestration.vms.blueprint import needs_restart
 from novacron.orchestration.vms.growth_report import failed_result, growth_result, growth_view
 from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
+from novacron.placement.default_cpu import with_cpu_of
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import Task, TaskArguments, UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
@@ -246,7 +248,9 @@ class VmGrowth:
     async def _update_restart_needed(self, vm: Vm, running: Hardware, *, was_current: bool) -> None:
         # The hardware does not show whether QEMU was started for fail-over.
         is_current = was_current or not self._fence.exposed(vm)
-        if vm.restart_needed and is_current and not needs_restart(vm.with_hardware(running), vm):
+        # The flags that a guest lacks since its boot on a lesser host are no edit that waits.
+        due = with_cpu_of(running, vm) if was_current else await fitted_here(self._hypervisor, vm)
+        if vm.restart_needed and is_current and not needs_restart(vm.with_hardware(running), due):
             await self._inventory.update(vm.id, restart_needed=False)
 
     async def _bring_online(self, guest: Guest, running: Hardware) -> Online | None:

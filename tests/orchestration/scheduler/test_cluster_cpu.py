@@ -225,6 +225,16 @@ async def test_a_guest_with_fewer_flags_keeps_those_until_it_boots_on_a_better_h
         assert await flags_in_qemu(a.parts) == BETTER - {"movbe"}
 
 
+async def test_a_guest_with_fewer_flags_grows_without_a_restart(host):
+    async with host.running(**kvm(host.root, LESSER)) as parts:
+        await created_before_c_joined(parts, max_cpus=4)
+        assert not (await parts.vms.edit(EditVm(vm="web", cpus=2)))["restart_needed"]
+        assert (await parts.vms.edit(EditVm(vm="web", cpus=1)))["restart_needed"]
+        assert not (await parts.vms.edit(EditVm(vm="web", cpus=3)))["restart_needed"]
+        await parts.scheduler.edit(EditVm(vm="web", cpu_model="x86-64-v2"))
+        assert (await parts.vms.edit(EditVm(vm="web", cpus=4)))["restart_needed"]
+
+
 async def test_a_promotion_at_a_lesser_site_says_which_flags_are_missing(tmp_path):
     offered = {"main": BETTER, "dr": LESSER}
     settings = {
