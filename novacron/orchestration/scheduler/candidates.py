@@ -162,7 +162,7 @@ def demands_of(vm: Vm) -> Demands:
     )
 
 
-def flags_in_use(vm: Vm, own: HostStatus) -> frozenset[str]:
+def flags_in_use(vm: Hardware, own: HostStatus) -> frozenset[str]:
     """Return the flags of the default CPU that *vm* has on its host, and needs to migrate live."""
     return optional_flags(vm) - flags_lacking(own, vm)
 
@@ -242,10 +242,18 @@ def _demands_of_listed(vm: responses.VmSummary) -> Demands:
     )
 
 
-def need_of(vm: Vm, own: HostStatus, *, runs: bool, with_caches: bool = True) -> Need:
+def need_of(
+    vm: Vm,
+    own: HostStatus,
+    *,
+    runs: bool,
+    with_caches: bool = True,
+    running: Hardware | None = None,
+) -> Need:
     """Return the placement needs of a local VM; a stopped one needs no vCPUs or memory.
 
-    It tolerates the faults that it has here, and all while it is stopped.
+    It tolerates the faults that it has here, and all while it is stopped. *running* is the hardware
+    of its guest, which has fewer CPU flags if it has booted on a lesser host.
     """
     shared = {pool.name for pool in own.pools if pool.shared}
     data: Counter[str] = Counter()
@@ -253,7 +261,7 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool, with_caches: bool = True) ->
         data[f"pool:{one.pool}" if one.pool in shared else f"host:{own.id}"] += one.size_bytes
     demands = demands_of(vm)
     if runs and vm.cpu_flags:
-        demands = demands._replace(features=demands.features | flags_in_use(vm, own))
+        demands = demands._replace(features=demands.features | flags_in_use(running or vm, own))
     need = Need(
         vm.name,
         {
@@ -263,7 +271,7 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool, with_caches: bool = True) ->
             **pci_amounts(vm.pci_devices, runs=runs),
         },
         demands,
-        cpu_flags=optional_flags(vm),
+        cpu_flags=optional_flags(running or vm),
         near=frozenset(vm.near),
         away=frozenset(vm.away_from),
         data=data,

@@ -280,7 +280,8 @@ class Scheduler:
             host_of(own, [vm for vm in self._vms.list() if vm["id"] != vm_record.id]),
             *(host_of_neighbour(one, needs_forwarding=False) for one in neighbours),
         ]
-        need = need_of(self._power.at_committed_size(vm_record), own, runs=runs)
+        running = await self._host.hypervisor.hardware(vm_record) if runs else None
+        need = need_of(self._power.at_committed_size(vm_record), own, runs=runs, running=running)
         if runs:
             # A VM that runs may stay, also in its host's reserve.
             hosts[0] = _host_without_vm(hosts[0], need).with_reserve_free()

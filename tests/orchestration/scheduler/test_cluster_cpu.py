@@ -68,6 +68,10 @@ async def flags_in_qemu(parts):
     return (await query_guest_cpu(guest, "Westmere")).features & BETTER - {"movbe"}
 
 
+async def possible_hosts(parts):
+    return {one["node"] for one in (await parts.scheduler.plan(OfVm(vm="web")))["candidates"]}
+
+
 async def restored(parts, name):
     await restore(parts, name)
     await until(lambda: not parts.tasks.list("active"), "the clean-up")
@@ -221,8 +225,11 @@ async def test_a_guest_with_fewer_flags_keeps_those_until_it_boots_on_a_better_h
         assert await runs(a.parts)
         assert await flags_in_qemu(a.parts) == LESSER
         await until(lambda: not a.parts.tasks.list("active"), "the arrival")
+        await probe(a, c)
+        assert await possible_hosts(a.parts) == {"a", "c"}
         await do(a.parts, a.parts.commands.restart, RestartVm(vm="web", force=True))
         assert await flags_in_qemu(a.parts) == BETTER - {"movbe"}
+        assert await possible_hosts(a.parts) == {"a"}
 
 
 async def test_a_guest_with_fewer_flags_grows_without_a_restart(host):

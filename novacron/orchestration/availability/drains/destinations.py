@@ -49,6 +49,7 @@ class DrainDestinations:
         self._own = nodes.own
         self._learner = learner
         self._power = host.power
+        self._hypervisor = host.hypervisor
         self._migration = migration
         self._neighbours = nodes.neighbours
         self._departures = nodes.departures
@@ -61,10 +62,10 @@ class DrainDestinations:
         if vm.on_node_loss == "restart" and self._departures.has_quorum_gone():
             return Placement(None, "the quorum ends, because most voters are shutting down")
         own = await self._own.status()
-        need = need_of(
-            self._power.at_committed_size(vm), own, runs=self._power.state(vm.id).has_qemu
-        )
-        if self._power.state(vm.id).has_qemu:
+        runs = self._power.state(vm.id).has_qemu
+        running = await self._hypervisor.hardware(vm) if runs else None
+        need = need_of(self._power.at_committed_size(vm), own, runs=runs, running=running)
+        if runs:
             need = need._replace(life=self._learner.class_and_age(vm))
         # A host's reserve is used last, but must not prevent the drains of an upgrade.
         need = need._replace(uses_reserve=True, spares_reserve=True)
