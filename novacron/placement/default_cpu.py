@@ -81,6 +81,15 @@ def with_cpu_of(other: Hardware, hardware: H) -> H:
     return hardware.model_copy(update={"cpu_model": other.cpu_model, "cpu_flags": other.cpu_flags})
 
 
+def is_fitted_from(stored: Hardware, running: Hardware) -> bool:
+    """Return whether *stored* has the default CPU, and *running* differs only by its optional flags."""
+
+    def rest(model: str) -> list[str]:
+        return [part for part in model.split(",") if part.removeprefix("+") not in IN_MODEL]
+
+    return bool(stored.cpu_flags) and rest(stored.cpu_model) == rest(running.cpu_model)
+
+
 def flags_lost(stored: Hardware, running: Hardware) -> frozenset[str]:
     """Return the flags of the default CPU that a guest with the *running* hardware does not get."""
     return optional_flags(stored) - optional_flags(running) - features(running.cpu_model)

@@ -10,6 +10,7 @@ from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.sites.recovery.core import MAX_GENERATION
 from novacron.parsing.project_names import in_project, project_of
+from novacron.placement.default_cpu import is_fitted_from, with_cpu_of
 from novacron.units import GIB, VmId
 from novacron.vm.devices.cdrom import without_iso
 from novacron.vm.devices.registry import required_images, validate_devices
@@ -17,7 +18,7 @@ from novacron.vm.devices.seed import cloud_init_seed_disk
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.setting_limits import check_limits
-from novacron.vm.settings import FULL_NAME_PATTERN
+from novacron.vm.settings import FULL_NAME_PATTERN, MAX_CPU_MODEL_CHARACTERS
 from novacron.vm.spec import Disk, Hardware, Image, Nic, Vm, VmSpec
 from novacron.vm.storage import volumes
 from novacron.vm.storage.images.formats import MAX_DISK_BYTES
@@ -115,7 +116,7 @@ def local_offer(
     return Offer(
         move=offer.move,
         machine=vm,
-        next=vm.hardware(),
+        next=_with_stored_cpu(vm.hardware(), offer.next),
         images=images,
         stands_on={
             disk.id: disk.image
@@ -126,6 +127,12 @@ def local_offer(
         node_name=node_name,
         **{name: getattr(offer, name) for name in (*figures, "running", "dry_run", "report")},
     )
+
+
+def _with_stored_cpu(running: Hardware, stored: Hardware) -> Hardware:
+    """A guest that has booted on a lesser host gets its CPU flags back at its next start."""
+    is_valid = len(stored.cpu_model) <= MAX_CPU_MODEL_CHARACTERS and is_fitted_from(stored, running)
+    return with_cpu_of(stored, running) if is_valid else running
 
 
 def _local_disk(vm_id: VmId, disk: Disk, pool: str, home: str) -> Disk:
@@ -155,7 +162,7 @@ class ProjectMapping(StorageMapping):
         super().__init__(offer, usable, pools)
 
     def next_hardware(self, vm: Vm) -> Hardware:
-        return vm.hardware().without_plugged()
+        return with_cpu_of(self._offer.next, vm.hardware().without_plugged())
 
 
 def check_images_arrived(vm: Vm, images: Mapping[str, Image]) -> None:

@@ -93,3 +93,24 @@ def test_a_running_guest_keeps_its_nic(change, why):
     )
     with pytest.raises(VmConflictError, match=why):
         offers.check_guest_unchanged(theirs, offer(nics=(NIC.model_copy(update=change),)).machine)
+
+
+@pytest.mark.parametrize(
+    ("model", "is_kept"),
+    [
+        ("Westmere,+avx,+avx512f", True),
+        ("Westmere,+avx,+vmx", False),
+        ("host,+avx", False),
+        ("Westmere" + ",+avx" * 100, False),
+    ],
+)
+def test_a_guest_with_fewer_cpu_flags_keeps_its_stored_ones_but_gains_no_others(model, is_kept):
+    theirs = offer(cpu_model="Westmere,+avx", cpu_flags="smep")
+    stored = theirs.machine.hardware().model_copy(
+        update={"cpu_model": model, "cpu_flags": "adx,smep"}
+    )
+    mapping = mapped(theirs.model_copy(update={"next": stored}))
+    running = mapping.local_vm()
+    assert (running.cpu_model, running.cpu_flags) == ("Westmere,+avx", "smep")
+    found, expected = mapping.next_hardware(running), stored if is_kept else running
+    assert (found.cpu_model, found.cpu_flags) == (expected.cpu_model, expected.cpu_flags)
