@@ -6,13 +6,13 @@ other flags would not fit there, and are stored beside it. Only the default CPU 
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Iterable, Set
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from novacron.placement.processors import AUTO, LEVELS, MITIGATIONS, NAMED_LEVELS, features
 from novacron.record import Record
-from novacron.vm.qemu.cpu_flags import FLAGS, usable_flags
+from novacron.vm.qemu.cpu_flags import FLAGS, INTEL, usable_flags
 
 if TYPE_CHECKING:
     from novacron.vm.spec import Hardware
@@ -28,7 +28,7 @@ _WITH_V2 = ("rdtscp",)
 _WITH_V3 = (*_WITH_V2, "pdpe1gb", "rdrand", "fsgsbase", "smep")
 _WITH_V4 = (
     *(*_WITH_V3, "rdseed", "adx", "smap", "erms", "invpcid", "clflushopt", "clwb"),
-    *("3dnowprefetch", "xsavec", "xgetbv1"),
+    *("3dnowprefetch", "xsavec", "xgetbv1", "pcid"),
 )
 FLAGS_OF_LEVELS: Final = {
     name: frozenset((*NAMED_LEVELS[name], *more))
@@ -47,6 +47,14 @@ class NewCpu(Record):
 
 def is_auto(model: str | None) -> bool:
     return (model or AUTO).partition(",")[0].lower() == AUTO
+
+
+def within_cap(shared: frozenset[str], cap: Iterable[str], vendors: Set[str]) -> frozenset[str]:
+    """Return what a cap with these flags leaves of the features that hosts of *vendors* share."""
+    # Microcode brings the mitigations, and QEMU's models leave them to the operator. PCID is in the
+    # silicon: of every Xeon since Westmere, but of no EPYC before Milan.
+    exempt = {*MITIGATIONS} if vendors <= {INTEL} else {*MITIGATIONS} - {"pcid"}
+    return shared & exempt.union(cap)
 
 
 def optional_flags(hardware: Hardware) -> frozenset[str]:

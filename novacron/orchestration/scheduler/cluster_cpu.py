@@ -13,8 +13,8 @@ from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.scheduler.baseline import guaranteed_features, shared_features
 from novacron.orchestration.scheduler.records import CPU_CAP, KEY, CpuCap
-from novacron.placement.default_cpu import FLAGS_OF_LEVELS, IN_MODEL, NewCpu, is_auto
-from novacron.placement.processors import AUTO, MITIGATIONS, expand_model, level_of
+from novacron.placement.default_cpu import FLAGS_OF_LEVELS, IN_MODEL, NewCpu, is_auto, within_cap
+from novacron.placement.processors import AUTO, expand_model, level_of
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.qemu.cpu_flags import FLAGS, usable_flags
 from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
@@ -82,8 +82,8 @@ class ClusterCpu:
         """Return QEMU's name for a CPU model, and the features that it may have."""
         shared = shared_features(hosts)
         if is_auto(requested) and (cap := await self._cap()):
-            # Microcode brings the mitigations, and QEMU's models leave them to the operator.
-            shared = shared.intersection((*cap.flags, *MITIGATIONS))
+            vendors = {host.cpu_vendor for host in hosts if host and host.cpu_vendor}
+            shared = within_cap(shared, cap.flags, vendors)
         model = expand_model(requested or AUTO, [shared])
         if len(model) > MAX_CPU_MODEL_CHARACTERS:
             raise invalid_cpu_model_error(

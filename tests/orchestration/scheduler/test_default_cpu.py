@@ -12,7 +12,13 @@ from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.scheduler.baseline import guaranteed_features, shared_features
 from novacron.orchestration.scheduler.candidates import host_of, need_of, need_to_recover
 from novacron.placement.core import Fleet
-from novacron.placement.default_cpu import FLAGS_OF_LEVELS, fitted, flags_lost, optional_flags
+from novacron.placement.default_cpu import (
+    FLAGS_OF_LEVELS,
+    fitted,
+    flags_lost,
+    optional_flags,
+    within_cap,
+)
 from novacron.placement.processors import expand_model, level_of
 from novacron.units import GIB
 from novacron.vm.qemu.cpu_flags import FLAGS, IMMUNITIES, PARAVIRTUAL, PREREQUISITES, usable_flags
@@ -137,6 +143,15 @@ def test_current_hosts_give_their_flags_with_the_cpuid_leaves_for_them(name, fla
     built = as_qemu_builds_it(new_vm(name))
     assert all(built[flag] for flag in flags.split())
     assert (built["level"], built["xlevel"], built["level-func7"]) == (*levels, 1)
+
+
+def test_a_cap_on_epycs_leaves_out_pcid_which_an_older_one_lacks():
+    milan, rome = (guaranteed_features(host(name)) for name in (MILAN, ROME))
+    for cap in rome, FLAGS_OF_LEVELS["x86-64-v3"]:
+        assert "pcid" in milan - within_cap(milan, cap, {"AuthenticAMD"})
+    assert "pcid" in within_cap(milan, FLAGS_OF_LEVELS["x86-64-v4"], {"AuthenticAMD"})
+    icelake = guaranteed_features(host(ICELAKE))
+    assert "pcid" in within_cap(icelake, FLAGS_OF_LEVELS["x86-64-v2"], {"GenuineIntel"})
 
 
 def test_every_flag_follows_its_prerequisites_and_none_is_forbidden():
