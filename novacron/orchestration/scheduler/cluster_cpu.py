@@ -17,7 +17,7 @@ from novacron.placement.default_cpu import FLAGS_OF_LEVELS, IN_MODEL, NewCpu, is
 from novacron.placement.processors import AUTO, expand_model, level_of
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.qemu.cpu_flags import FLAGS, usable_flags
-from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
+from novacron.vm.qemu.cpu_models import flag_values, invalid_cpu_model_error, normalize_model
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS
 from novacron.vm.versions import SPEED_SPEC_VERSION
 
@@ -66,7 +66,10 @@ class ClusterCpu:
             return NewCpu(model), True
         if not (is_supported := await self._releases.all_support(SPEED_SPEC_VERSION)):
             return NewCpu(model), is_supported is not None
-        return NewCpu(model, usable_flags(model, shared) if is_auto(requested) else "", True), True
+        flags = usable_flags(model, shared) if is_auto(requested) else ""
+        # The operator's only way to the CPU of release 290191266, as before a downgrade.
+        is_paravirtual = flag_values(model).get("kvm-pv-unhalt") != "off"
+        return NewCpu(model, flags, is_paravirtual), True
 
     async def _probe(self) -> None:
         with contextlib.suppress(VmUnavailableError):

@@ -146,6 +146,14 @@ async def test_no_vm_gets_the_newer_cpu_beside_an_older_or_unknown_release(host,
         assert (web.cpu_flags, web.paravirtual) == ("adx,erms,rdtscp,smep", True)
 
 
+async def test_a_vm_can_get_the_cpu_of_an_older_release_before_a_downgrade(host):
+    async with host.running(**kvm(host.root, BETTER)) as parts:
+        await created(parts, start=False)
+        older = {"cpu_model": "x86-64-v2,-kvm-pv-unhalt", "disk_cache": "cached", "nic_ring": 256}
+        await parts.scheduler.edit(EditVm(vm="web", **older))
+        assert required_version(vm_named(parts.inventory, "web")) < SPEED_SPEC_VERSION
+
+
 async def test_a_cap_holds_on_every_node_until_it_is_lifted(cluster, monkeypatch):
     async with cluster("ab") as (a, b):
         await probe(a, b)
