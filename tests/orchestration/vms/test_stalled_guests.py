@@ -23,7 +23,7 @@ from novacron.orchestration.vms import stalled_guests
 from novacron.orchestration.vms.metrics import faults
 from novacron.vm.devices.drive import Drive
 from novacron.vm.errors import VmConflictError, VmUnavailableError
-from novacron.vm.qemu import error_log
+from novacron.vm.qemu import disk_io, error_log
 from novacron.vm.qemu.command_line import CONSOLE_LOG
 from novacron.vm.storage import qcow2
 from tests.orchestration.qemu_host import MIB, bring, create, disk_path, do, failure, state, until
@@ -273,6 +273,28 @@ async def test_a_vm_that_was_recovered_elsewhere_is_neither_resumed_nor_restarte
         with pytest.raises(VmConflictError, match="no longer on this node"):
             await a.vms.resume(OfVm(vm="db"))
         assert (a.power.state(vm.id).guest, guest.state) == (guest, "paused")
+
+
+async def test_a_vm_with_the_default_direct_io_continues_and_keeps_its_image_cached(
+    host, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(disk_io, "suits_native_aio", lambda _, direct: direct)
+    async with host.running() as parts:
+        vm, guest = await writing_vm(parts, tmp_path, "local", disk_cache="auto")
+        await do(parts, parts.snapshots.create, TakeSnapshot(vm="db", name="s", memory=False))
+        modes = await cache_modes(guest)
+        with refusing_writes(parts, vm):
+            await waits(parts, "its disk file cannot be used")
+        await writes(parts, vm)
+        assert (parts.power.state(vm.id).guest, await cache_modes(guest)) == (guest, modes)
+        await do(parts, parts.snapshots.delete, OfSnapshot(vm="db", snapshot="s"))
+        await writes(parts, vm)
+        nodes = await guest.execute("query-named-block-nodes", {"flat": True})
+        files = [one for one in nodes if one["drv"] == "file" and "seed" not in one["file"]]
+        assert {("/images/" in one["file"], one["cache"]["direct"]) for one in files} == {
+            (True, False),
+            (False, True),
+        }
 
 
 async def test_an_error_while_the_node_is_down_is_found_without_any_cluster(host, tmp_path):
