@@ -21,8 +21,8 @@ from novacron.vm.storage.pools import Pools
 FIRST_VERSION: Final = (10, 0)
 """The oldest QEMU that has passed those tests."""
 WHY_NOT_IN_POOL: Final = (
-    "outside Ceph, QEMU can lose an I/O thread's interrupt when the VM pauses, and the guest would "
-    "wait for that disk for ever"
+    "I/O threads are safe only in Ceph; elsewhere, QEMU can lose an I/O thread's interrupt when the "
+    "VM pauses, and the guest would wait for that disk for ever"
 )
 
 
@@ -40,8 +40,8 @@ def why_none(disk: Disk, pools: Pools, version: tuple[int, int]) -> str:
         return "only virtio disks can have I/O threads"
     if version < FIRST_VERSION:
         return (
-            f"I/O threads need QEMU {FIRST_VERSION[0]} and a disk in Ceph: an older QEMU can abort "
-            f"when a backup or a copy ends, and this one is {version[0]}.{version[1]}"
+            f"I/O threads need QEMU {FIRST_VERSION[0]} and a disk in Ceph, and this QEMU is "
+            f"{version[0]}.{version[1]}; with them, an older QEMU can abort when a backup or a copy ends"
         )
     return "" if pool_takes_them(pools, disk.pool) else WHY_NOT_IN_POOL
 
