@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
 
@@ -87,7 +88,13 @@ class AioProbe:
                 why = str(exc)
             if not why:
                 return True
-        if not self._has_logged:
+        if why == os.strerror(errno.EAGAIN):
+            log.warning(
+                "a VM's disks do not get aio=%s, and may use the page cache, because the host's "
+                "limit on asynchronous I/O is used up: raise fs.aio-max-nr, and restart the VM",
+                MODE,
+            )
+        elif not self._has_logged:
             self._has_logged = True
             log.info("disks cannot use aio=%s: %s", MODE, why)
         return False

@@ -60,7 +60,7 @@ def of_command_line(command_line: str) -> DiskIo:
     try:
         options = itertools.pairwise(command_line.split("\0"))
         nodes = [json.loads(value) for name, value in options if name == "-blockdev"]
-        files = [node["file"] for node in nodes]
+        files = [node["file"] for node in nodes if "file" in node]  # An import's source has none.
         aio = {os.path.dirname(file["filename"]): file["aio"] for file in files if "aio" in file}
     except (ValueError, LookupError, TypeError):
         return DiskIo()

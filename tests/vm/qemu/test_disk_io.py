@@ -12,7 +12,8 @@ from novacron.vm.qemu import disk_io
 from novacron.vm.qemu.aio_probe import AioProbe
 from novacron.vm.qemu.disk_io import DiskIo, suits_native_aio
 from novacron.vm.qemu.launcher import Launcher
-from novacron.vm.storage import mounts
+from novacron.vm.spec import Disk, SourceExport
+from novacron.vm.storage import backup_chains, mounts
 from tests.orchestration.qemu_host import MIB, Host, create, ended, layers, take
 from tests.vm_names import vm_named
 
@@ -40,6 +41,25 @@ def test_the_innermost_and_latest_mount_tells_the_file_system(tmp_path, monkeypa
         "3 2 0:3 / /pool rw - nfs4 server:/pool rw\n"
     )
     assert [mounts.file_system_of(path) for path in ("/pool/vms", "/pool2")] == ["nfs4", "ext4"]
+
+
+def test_the_source_of_a_live_import_does_not_hide_the_modes_of_a_running_qemu():
+    disk = Disk.model_construct(slot=4, restoring=SourceExport.model_construct())
+    file = {"driver": "file", "filename": "/pool/vm/root.qcow2", **disk_io.aio_options("native")}
+    root = {"driver": "qcow2", "file": file, "cache": {"direct": True}}
+    nodes = [*backup_chains.backing_blockdevs(disk), root]
+    line = "\0".join(word for node in nodes for word in ("-blockdev", json.dumps(node)))
+    assert disk_io.of_command_line(line) == DiskIo({"/pool/vm": "native"}, is_direct=True)
+
+
+async def test_a_host_whose_aio_limit_is_used_up_warns_with_the_remedy(caplog):
+    class UsedUp:
+        async def run_and_capture(self, *_):
+            return "Resource temporarily unavailable\n"
+
+    assert not await AioProbe(UsedUp(), None)._is_usable(None)
+    [record] = caplog.records
+    assert (record.levelname, "raise fs.aio-max-nr" in record.message) == ("WARNING", True)
 
 
 @pytest.fixture
