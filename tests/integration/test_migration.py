@@ -55,6 +55,8 @@ def test_user_data_of_any_size_that_a_machine_may_have_move_along(
     seed = _seed(one)
     assert len(seed) > 2 * 174_600
     assert "node-c not found" in one.run("vm", "migrate", "web", "--to", "node-c", fails=1)
+    refusal = one.run("vm", "migrate", "web", "--to", "node-a", fails=1)
+    assert "node-a is both the source and the destination" in refusal
     one.run("vm", "migrate", "web", "--to", "node-b")
     assert _seed(two) == seed
 

@@ -17,7 +17,7 @@ from novacron.dwcp.amst.transfers.byte_streams import ByteStream, SocketSupplier
 from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.errors import NetworkError, NovaCronError, missing_of
 from novacron.network import Network
-from novacron.network.errors import NotServingYetError, RequestFailedError
+from novacron.network.errors import NotServingYetError, PeerIsSelfError, RequestFailedError
 from novacron.network.fragments import Fragments, max_fragment_bytes
 from novacron.network.session import STATUS_UNKNOWN_METHOD, PeerSession
 from novacron.network.starting import find_not_serving, retry_while_starting
@@ -27,7 +27,7 @@ from novacron.protocol.codes import FEATURE_LZ4
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm import errors
-from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
+from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnavailableError
 
 if TYPE_CHECKING:
     from novacron.dwcp.pba.service import BandwidthService
@@ -162,6 +162,11 @@ class NodePeers:
     async def find_node(self, reference: str) -> Node:
         try:
             session = await self._network.reach(reference)
+        except PeerIsSelfError as exc:
+            raise VmConflictError(
+                f"node {reference} is both the source and the destination",
+                remedy="name another node; `novacron vm list` shows where each VM is",
+            ) from exc
         except NetworkError as exc:
             if ":" in reference or any(reference in (one.name, one.id) for one in self.all_nodes()):
                 raise
