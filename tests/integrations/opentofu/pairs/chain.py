@@ -177,7 +177,7 @@ class Chain:
         self._outside.append("switch back")
 
     def _fail_over(self, vm: SeenVm, id: str) -> None:
-        """The other VMs are on the lost host too, and wait for it."""
+        """The other VMs are on the lost host too, and wait for it unless they have fail-over."""
         cluster = self._world.cluster
         *others, lost = cluster.nodes
 
@@ -210,5 +210,6 @@ class Chain:
         wait_until(lambda: id not in records(lost), "the node to drop the VM", every=0.3)
         # The next chain's fail-over must find no VM of this one there.
         for moved_id in moved.keys() - {id}:
-            run(lost, "vm", "migrate", moved_id, "--to", others[0].name)
+            if others[0].ask(f"vms/{moved_id}")["node"] == lost.name:
+                run(lost, "vm", "migrate", moved_id, "--to", others[0].name)
         self._outside.append("fail-over, node back")
