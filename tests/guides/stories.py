@@ -393,6 +393,15 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "cluster-test.md": {
         "": "takes minutes; tests/guest/self_test.py runs it and prints its output"
     },
+    "cpu-models.md": {
+        "": "needs KVM; tests/orchestration/scheduler/test_default_cpu.py has its hosts"
+    },
+    "guest-speed.md": {
+        "Measure": "takes minutes; tests/guest/self_test_speed.py runs it",
+        "CPU": "needs KVM; tests/orchestration/scheduler/test_default_cpu.py renews a CPU",
+        "CPU shares": "needs cgroups; tests/host/shares.py changes them on installed hosts",
+        "NICs": "shows no output; tests/orchestration/vms/test_io_settings.py makes these changes",
+    },
     "security.md": {"Hardware modules": "needs a PKCS#11 module"},
     "database.md": {"The cache": "is for Redis; tests/cache/test_guide.py checks it"},
     "audit.md": {"Protecting the anchors": "is SQL; tests/cluster/anchoring/test_node.py runs it"},
