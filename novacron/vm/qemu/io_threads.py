@@ -21,7 +21,7 @@ from novacron.vm.storage.pools import Pools
 FIRST_VERSION: Final = (10, 0)
 """The oldest QEMU that has passed those tests."""
 WHY_NOT_IN_POOL: Final = (
-    "I/O threads are safe only in Ceph; elsewhere, QEMU can lose an I/O thread's interrupt when the "
+    "outside Ceph, I/O threads are not safe: QEMU can lose an I/O thread's interrupt when the "
     "VM pauses, and the guest would wait for that disk for ever"
 )
 
