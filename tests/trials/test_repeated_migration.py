@@ -21,7 +21,7 @@ from tests.trials.writing_guest import DISK_MIB, MEMORY_MIB, WritingGuest, build
 
 pytestmark = [needs_lab, pytest.mark.slow]
 
-RELEASES = ("3012f1f5", PREVIOUS_RELEASE)
+RELEASES = ("3012f1f5", PREVIOUS_RELEASE, "290191266")
 SETTINGS = {"dwcp.amst.migration_lanes": "4"}
 MIGRATIONS = writing_guest.MIGRATIONS if EVERY else 2
 LINKS_GBPS = (0, 0.5, 0)
