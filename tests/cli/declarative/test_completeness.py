@@ -29,6 +29,7 @@ FIELDS = {
             "id instance_id machine_type snapshots current": "the closing remark names it",
             "removed_limits": "it limits only devices that members add later",
             "related_ids spec_version portable_nics address_bits": "the node derives it",
+            "cpu_flags paravirtual": "the cluster derives it from cpu_model",
             "ejected_cpus ejected_dimms dimm_base": "what the running guest has ejected",
             "plugged_cpus dimms restart_needed generation_id": "status of the running guest",
             "created_at taken earlier_takeover move generation ancestors former_names": "history",
@@ -53,6 +54,7 @@ FIELDS = {
         dict.fromkeys(("ipv4", "ipv6"), "ips"),
         {
             "id kind static mtu queues": "the node derives it, also from the network",
+            "receive_ring": "the node derives it from the VM's nic_ring",
             "slot imposed_bits_per_second": "a remark names it",
         },
     ),

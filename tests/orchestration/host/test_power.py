@@ -160,14 +160,14 @@ async def test_a_launch_goes_by_the_lease_of_its_moment(host, monkeypatch, meanw
         assert (launched, state(parts, "web")["state"]) == expected
 
 
-@pytest.mark.parametrize("step", ["make_bootable", "prepare_start"])
+@pytest.mark.parametrize("step", ["save_changes", "prepare_start"])
 async def test_a_vm_that_fails_over_during_its_start_is_not_launched(host, monkeypatch, step):
     async with host.running() as parts:
         vm = await create(parts, "web", start=False)
         access, prepared = parts.hypervisor.pool_access, []
 
-        async def make_bootable(vm):
-            if step == "make_bootable":
+        async def save_changes(vm):
+            if step == "save_changes":
                 await parts.inventory.drop(vm.id)
             return vm
 
@@ -175,7 +175,7 @@ async def test_a_vm_that_fails_over_during_its_start_is_not_launched(host, monke
             prepared.append("prepare_start")
             await parts.inventory.drop(vm.id)
 
-        monkeypatch.setattr(parts.power, "make_bootable", make_bootable)
+        monkeypatch.setattr(parts.power, "_save_cold_start_changes", save_changes)
         monkeypatch.setattr(access, "prepare_start", prepare_start)
         with pytest.raises(VmConflictError, match="no longer on this node"):
             await parts.power.start(vm)
