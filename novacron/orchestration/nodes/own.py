@@ -135,16 +135,20 @@ class OwnHost:
         changed = self._vm_service.summarize(vms[id] for id in ids if id in vms)
         return changed, tuple(id for id in ids if id not in vms)
 
-    async def status(self) -> HostStatus:
-        """Return this host's capacity, CPU, pools, images and reachable peers."""
+    async def status(self, *, measures_pools: bool = True) -> HostStatus:
+        """Return this host's capacity, CPU, pools, images and reachable peers.
+
+        Reading the pools costs the most. Unless it *measures_pools*, they are as last read.
+        """
         if self._cpu is None:
             self._cpu = parse_cpuinfo(await trio.to_thread.run_sync(_CPUINFO.read_text))
             found = await trio.to_thread.run_sync(probe_interfaces, HostFiles())
             self._network_bits_per_second = fastest_bps(found) or 0
-        with trio.move_on_after(POOL_TIMEOUT_SECONDS):
-            async with trio.open_nursery() as nursery:
-                for pool in self._pools.all():
-                    nursery.start_soon(self._measure_pool_space, pool)
+        if measures_pools or self.last_status is None:
+            with trio.move_on_after(POOL_TIMEOUT_SECONDS):
+                async with trio.open_nursery() as nursery:
+                    for pool in self._pools.all():
+                        nursery.start_soon(self._measure_pool_space, pool)
         pci_free = await self._hypervisor.pci.count_free()
         load, vm_loads = meter.report() if (meter := self._loads.loaded) else (None, {})
         self.last_status = HostStatus(

@@ -77,7 +77,7 @@ class ClusterCpu:
 
     async def _hosts(self, neighbours: Sequence[Neighbour]) -> list[HostStatus | None]:
         await self._probe()
-        return [await self._own.status(), *(one.host for one in neighbours)]
+        return [await self._own.status(measures_pools=False), *(one.host for one in neighbours)]
 
     async def _expand(
         self, requested: str | None, hosts: Sequence[HostStatus | None]
