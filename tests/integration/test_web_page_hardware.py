@@ -29,7 +29,7 @@ def test_a_windows_vm_is_created_and_its_devices_are_changed(node, browser, tmp_
     look(browser, "devices")
     uuid = "7b1f0c5e-2a41-4d6b-9c33-0e5d8a6f1b20"
     fields = {"Boot order": "cdrom2, root", "Bus of root": "virtio", "NIC queues": "1"}
-    fields |= {"Disk cache": "direct", "NIC receive ring": "512"}
+    fields |= {"Disk cache": "Direct I/O", "NIC receive ring": "512"}
     submit(browser, "Save", fields | {"UUID": uuid})
     browser.wait_for_text(uuid)
     browser.wait_for_text(node.ask("vms/desk")["generation_id"])
