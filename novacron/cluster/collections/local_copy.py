@@ -34,8 +34,9 @@ class ReplicaFile:
             )
         except (sqlite3.Error, OSError) as exc:
             logger.warning("cannot read the cluster state replica in %s: %s", self._path, exc)
-            self.close()
             return {}
+        finally:
+            self.close()  # The start may yet fail, and then nothing else would.
 
     def save(self, changes: Mapping[str, bytes | None]) -> None:
         """Store all *changes* or none; None deletes. Raises OSError."""
