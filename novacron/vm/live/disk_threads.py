@@ -38,7 +38,7 @@ async def has_thread(guest: Guest, disk: Disk, **options: Any) -> bool:
 
 
 async def check_move(pools: Pools, guest: Guest, disk: Disk, pool: str) -> None:
-    """Raise VmConflictError if the thread of *disk* would go on to serve a *pool* that is unfit."""
+    """Raise VmConflictError if the thread of *disk* would then serve a *pool* that is unfit."""
     is_unfit = not io_threads.pool_takes_them(pools, pool)
     if is_unfit and io_threads.pool_takes_them(pools, disk.pool) and await has_thread(guest, disk):
         raise VmConflictError(

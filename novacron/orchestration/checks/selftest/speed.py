@@ -1,7 +1,7 @@
 """Measures the CPU, the memory and each pool of every host, in a guest and outside it.
 
 Only one load runs at a time in the whole cluster: hosts may share their storage and their links, and
-production must go on beside it.
+production must keep running beside it.
 """
 
 from __future__ import annotations
