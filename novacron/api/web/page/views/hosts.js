@@ -43,7 +43,8 @@ export default () => {
       heading("Hosts", clusterActions()),
       listing.render(nodes, "No nodes."),
       balancingCard(balancing),
-      grid(dataNetworkCard(dataNetwork), defaultCpuCard(cpu), administersCluster() && administration()),
+      defaultCpuCard(cpu),
+      grid(dataNetworkCard(dataNetwork), administersCluster() && administration()),
     ],
   };
 };
