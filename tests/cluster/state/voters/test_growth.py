@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from novacron.cluster.state.errors import (
+    StateError,
     StateUnavailableError,
     StateUnknownError,
     VoterRefusedError,
@@ -16,11 +17,18 @@ from novacron.cluster.state.errors import (
 from novacron.cluster.state.store import Revision
 from novacron.cluster.state.voters.recovery import recover
 from tests.cluster.state.nodes import StateNode, state_nodes
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 def serves(node: StateNode) -> bool:
     return node.service.status_report().state == "serves"
+
+
+async def own_revision(node: StateNode) -> int:
+    try:
+        return (await node.service.voter.member.get_etcd_status()).revision
+    except StateError:
+        return 0
 
 
 async def value_of(node: StateNode, key: str) -> bytes:
@@ -116,7 +124,7 @@ async def roll_back(nodes: list[StateNode], older: Path) -> None:
     )
     leader = await until(lambda: next((n for n in nodes if n.service.reconciler.is_leader), None))
     node = next(node for node in nodes if node is not leader)
-    voter, member = node.service.voter, node.service.status_report().member
+    voter = node.service.voter
     await voter.stop()
     shutil.copytree(voter.directory / "data", older)
     node.restart_voter()
@@ -126,13 +134,11 @@ async def roll_back(nodes: list[StateNode], older: Path) -> None:
     shutil.rmtree(voter.directory / "data")
     older.rename(voter.directory / "data")
     node.restart_voter()
-    # Another leader would not know what it had confirmed, and simply send it again.
-    await until(
-        lambda: (
-            node.service.status_report().member not in (0, member)
-            or not leader.service.reconciler.is_leader
-        )
-    )
+    # Usually etcd crashes until it is replaced. It catches up instead if the leader has changed, or
+    # if entries reach it before the first heartbeat. So ask its own copy.
+    with trio.fail_after(DEADLINE):
+        while await own_revision(node) < written.number:
+            await trio.sleep(0.1)
     await until(lambda: serves(node))
     assert await value_of(node, "b") == b"confirmed"
 
