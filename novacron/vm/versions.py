@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
 FIRST_SPEC_VERSION: Final = 1  # of releases that neither state nor check a version
-SPEC_VERSION: Final = 12  # the newest supported; the first release that adds a field raises it
+SPEC_VERSION: Final = 13  # the newest supported; the first release that adds a field raises it
 PROJECTS_SPEC_VERSION: Final = 7
 SITES_SPEC_VERSION: Final = 7  # every paired site supports it
 IDENTITY_SPEC_VERSION: Final = 8  # of the generation ID and the guest's UUID
@@ -29,6 +29,8 @@ REBUILD_SPEC_VERSION: Final = 10  # of the releases that know the instance id of
 HEIRS_SPEC_VERSION: Final = 10  # of the releases whose VMs follow a peer that was restored
 EJECTION_SPEC_VERSION: Final = 11  # of the releases that leave out what a guest has ejected
 SPEED_SPEC_VERSION: Final = 12  # of the CPU's flags, NUMA, CPU shares, and the tuning of I/O
+GUEST_VIEW_SPEC_VERSION: Final = 13  # of kept PCI addresses and serial numbers, and a fifth NIC
+WINDOWS_SPEC_VERSION: Final = 13  # of the ConfigDrive, and of VMs that are not frozen
 
 
 class Since:
