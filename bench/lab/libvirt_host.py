@@ -48,6 +48,7 @@ def domain_xml(
     disks: Sequence[Path | str],
     *,
     id: str = "",
+    q35: bool = False,
     uefi: bool = False,
     tpm: bool = False,
     tags: Sequence[str] = (),
@@ -76,7 +77,7 @@ def domain_xml(
     return f"""<domain type='qemu'><name>{escape(name)}</name><uuid>{id or uuid.uuid4()}</uuid>
         <description>{description}</description>
         <memory unit='MiB'>{memory_mib}</memory><vcpu>1</vcpu>
-        <os><type arch='x86_64' machine='{"q35" if uefi else "pc"}'>hvm</type>{firmware * uefi}</os>
+        <os><type arch='x86_64' machine='{"q35" if q35 or uefi else "pc"}'>hvm</type>{firmware * uefi}</os>
         <features><acpi/></features>
         <devices><controller type='usb' model='none'/><memballoon model='none'/>
         {"".join(devices)}{extra_devices}</devices>{extra_xml}</domain>"""

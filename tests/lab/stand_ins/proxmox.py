@@ -15,6 +15,7 @@ from pathlib import Path
 
 from . import guests
 from .guests import Guest, Refusal, read, write
+from .proxmox_pci import bridges, nic_address
 
 NODE = "pve1"
 CONFIGURATIONS = Path(f"/etc/pve/nodes/{NODE}/qemu-server")
@@ -99,18 +100,22 @@ class Vm:
                 (path_of(one), "qcow2" if one.endswith(".qcow2") else "raw", "virtio-blk-pci")
                 for one in self.volumes(r"(ide|sata|scsi|virtio)\d+")
             ]
-            nics = re.findall(r"(?m)^net\d+: \w+=([\w:]+),bridge=(\w+)", self.file.read_text())
-            nics = [("virtio-net-pci", *nic) for nic in nics]
+            nics = re.findall(r"(?m)^net(\d+): \w+=([\w:]+),bridge=(\w+)", self.file.read_text())
+            nics = [(f"virtio-net-pci,{nic_address(int(n))}", *nic) for n, *nic in nics]
             self.guest.start(self.settings.get("memory", 512), disks, nics, self._platform())
 
     def _platform(self):
         import subprocess
 
-        options = ["-machine", "q35" if "q35" in self.settings.get("machine", "") else "pc"]
+        is_q35 = "q35" in self.settings.get("machine", "")
+        options = ["-machine", "q35" if is_q35 else "pc", *bridges(is_q35)]
         for uuid in re.findall("uuid=([0-9a-f-]+)", self.settings.get("smbios1", "")):
             options += ["-uuid", uuid]
         for volume in self.volumes("efidisk0"):
             code, size = "/usr/share/OVMF/OVMF_CODE_4M.fd", 540672
+            if is_q35 and "efitype=4m" in self.settings["efidisk0"]:
+                code = code.replace(".fd", ".secboot.fd")
+                options += ["-global", "driver=cfi.pflash01,property=secure,value=on"]
             options += ["-drive", f"if=pflash,format=raw,readonly=on,file={code}"]
             options += ["-drive", f"if=pflash,format=raw,size={size},file={path_of(volume)}"]
         for volume in self.volumes("tpmstate0"):
