@@ -14,7 +14,7 @@ from novacron.orchestration.storage.requests import ChangeFirmware
 from novacron.orchestration.storage.restores import VmRestores, check_room_in_trash
 from novacron.orchestration.vms.device_models import check_boot_disk
 from novacron.orchestration.vms.nic_warnings import as_warning
-from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
+from novacron.orchestration.vms.secure_boot import notes_on_own_keys, notes_on_secure_boot
 from novacron.orchestration.vms.trash.entries import (
     TrashEntry,
     displaced_firmware,
@@ -139,6 +139,8 @@ class FirmwareChanges:
             new, kept = await new_variables(changed, old, renew=vm.secure_boot)
             if vm.firmware == "uefi" and not kept:
                 notes.append("the UEFI variables could not be read, so the boot entries are gone")
+        if vm.secure_boot and old and new != old:
+            notes += await notes_on_own_keys(vm, old, are_kept=changed.secure_boot)
         if changed == vm and new == old:
             warning = as_warning(await notes_on_secure_boot(self._host.pools, vm))
             await context.commit(result=_result(vm, [], warning))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import trio
+
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
 
@@ -19,3 +21,16 @@ async def describe_secure_boot(pools: Pools, vm: Vm) -> tuple[list[str], str]:
 async def notes_on_secure_boot(pools: Pools, vm: Vm) -> list[str]:
     _, warning = await describe_secure_boot(pools, vm)
     return [warning] if warning else []
+
+
+async def notes_on_own_keys(vm: Vm, old: bytes, *, are_kept: bool) -> list[str]:
+    """Say what a change of the variables *old* means for keys that the guest has enrolled."""
+    from novacron.vm.devices.secure_boot_status import status_of
+
+    if not (await trio.to_thread.run_sync(status_of, vm.name, old)).has_own_keys:
+        return []
+    if are_kept:
+        return ["besides what its own keys sign, the guest now boots what Microsoft's sign"]
+    return [
+        "the guest's own Secure Boot keys are now only in the trash; --secure-boot enrols the host's"
+    ]

@@ -13,11 +13,15 @@ from novacron.vm.storage.pools import Pools
 from novacron.vm.uefi import keys, templates
 from novacron.vm.uefi.variable_store import VariableStoreError, read_variables
 
+ENFORCE_OWN_KEYS = "switch it on there, or enrol the platform key of the guest's own keys again"
+
 
 class SecureBootStatus(Record):
     certificates: list[str]
     problem: str = ""
     remedy: str = ""
+    has_own_keys: bool = False
+    """Renewing would make such a VM boot all that Microsoft has signed, so nothing advises it."""
 
     def warning(self) -> str:
         return self.problem and f"{self.problem}; {self.remedy}"
@@ -43,9 +47,10 @@ def status_of(name: str, content: bytes) -> SecureBootStatus:
         return SecureBootStatus([], f"the UEFI variables cannot be read: {exc}", remedy)
     if not trust.enforced:
         problem = "Secure Boot is switched off in the VM's firmware setup, or has no platform key"
-        return SecureBootStatus(trust.certificates, problem, remedy)
-    if not trust.missing:
-        return SecureBootStatus(trust.certificates)
+        remedy = ENFORCE_OWN_KEYS if trust.has_own_keys else remedy
+        return SecureBootStatus(trust.certificates, problem, remedy, trust.has_own_keys)
+    if trust.has_own_keys or not trust.missing:
+        return SecureBootStatus(trust.certificates, has_own_keys=trust.has_own_keys)
     if not _host_has_any(trust.missing):
         remedy = f"on the host, {templates.how_to_get_certificates()}; then {remedy}"
     problem = f"Secure Boot lacks {describe_missing(trust)}"

@@ -23,7 +23,7 @@ READERS = {
     "vmx": read_vmx,
 }
 """By the name of the root element."""
-LOST_UEFI_VARIABLES = "UEFI variables: a Linux guest needs the fallback loader EFI/BOOT/BOOTX64.EFI"
+LOST_UEFI_VARIABLES = "UEFI variables, with any Secure Boot keys of its own: a Linux guest needs the fallback loader EFI/BOOT/BOOTX64.EFI"
 LOST_TPM_STATE = "the TPM's content: have the guest's recovery keys ready"
 UEFI = "uefi"
 LOST_STATE = {UEFI: LOST_UEFI_VARIABLES, "tpm": LOST_TPM_STATE}

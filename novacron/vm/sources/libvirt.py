@@ -381,7 +381,12 @@ class Libvirt:
         paths = _firmware_paths(id, domain)
         if not any(paths):
             return Firmware()
-        scripts = [f"! {_is_readable(path)} || {command('cat', path)}" for path in paths]
+        # The variables may be on a block device, which is larger than they are.
+        readers = ("head", "-c", str(MAX_FIRMWARE_STATE_BYTES // 2)), ("cat",)
+        scripts = [
+            f"! {_is_readable(path)} || {command(*reader, path)}"
+            for reader, path in zip(readers, paths, strict=True)
+        ]
         results = await self._shell.run_each(
             scripts, what=what, limit_bytes=MAX_FIRMWARE_STATE_BYTES
         )
@@ -438,4 +443,5 @@ def _firmware_paths(id: str, domain: Domain) -> tuple[str, str]:
 
 
 def _is_readable(path: str) -> str:
-    return f"{{ {command('test', '-f', path)} && {command('test', '-r', path)}; }}"
+    is_file = f"{{ {command('test', '-f', path)} || {command('test', '-b', path)}; }}"
+    return f"{{ {is_file} && {command('test', '-r', path)}; }}"

@@ -116,7 +116,8 @@ class Domain:
 
     @property
     def uefi_variables(self) -> Image | None:
-        path = self._get("os/nvram/source", "file") or self._root.findtext("os/nvram", "")
+        path = self._get("os/nvram/source", "file") or self._get("os/nvram/source", "dev")
+        path = path or self._root.findtext("os/nvram", "")
         return Image(path, self._get("os/nvram", "format") or "raw") if path[:1] == "/" else None
 
     def tpm_state(self, id: str) -> str:

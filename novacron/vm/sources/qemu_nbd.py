@@ -60,11 +60,12 @@ async def probe(shell: Shell, disks: Sequence[SourceDisk]) -> None:
 
 
 async def read_image(shell: Shell, disk: SourceDisk) -> bytes:
-    """Return all of a small disk, such as a store of UEFI variables."""
-    if disk.size_bytes > MAX_FIRMWARE_STATE_BYTES:
-        raise shell.failure(_WHAT, f"{_name(disk)} is too large for what it should hold")
+    """Return the start of a volume with UEFI variables or a TPM's state.
+
+    Its storage may have rounded it up to any size. Both formats state their own length.
+    """
     async with _served_privately(shell, [disk]) as [export]:
-        return await _read(shell, disk, export, 0, disk.size_bytes)
+        return await _read(shell, disk, export, 0, min(disk.size_bytes, MAX_FIRMWARE_STATE_BYTES))
 
 
 @contextlib.asynccontextmanager

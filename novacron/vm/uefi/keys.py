@@ -13,10 +13,10 @@ from cryptography import x509
 from novacron.record import Record
 from novacron.vm.uefi.variable_store import Name, Variable
 
-_GLOBAL: Final = UUID("8be4df61-93ca-11d2-aa0d-00e098032b8c")
+GLOBAL: Final = UUID("8be4df61-93ca-11d2-aa0d-00e098032b8c")
 _IMAGE_SECURITY: Final = UUID("d719b2cb-3d3a-4596-a3bc-dad00e67656f")
-PK: Final = (_GLOBAL, "PK")
-KEK: Final = (_GLOBAL, "KEK")
+PK: Final = (GLOBAL, "PK")
+KEK: Final = (GLOBAL, "KEK")
 DB: Final = (_IMAGE_SECURITY, "db")
 DBX: Final = (_IMAGE_SECURITY, "dbx")
 ENABLED: Final = (UUID("f0a30bc7-af08-4556-99c4-001009c93a44"), "SecureBootEnable")
@@ -36,6 +36,7 @@ MICROSOFT_2023: Final[Mapping[Name, tuple[str, ...]]] = {
 }
 """They sign Windows, other systems' boot loaders, and updates of db and dbx. Those of 2011 expired
 in 2026: firmware still boots what they signed, but nothing new is signed with them."""
+_MICROSOFT: Final = ("Microsoft ", "Windows UEFI CA ")
 
 X509: Final = UUID("a5c059a1-94e4-4aa7-87b5-ab155c2bf072").bytes_le
 _LIST: Final = struct.Struct("<16sIII")  # kind; sizes of the list, its own header, a signature
@@ -52,6 +53,8 @@ class Trust(Record):
     enforced: bool
     certificates: list[str]  # the common names in db
     missing: list[str]  # of MICROSOFT_2023
+    has_own_keys: bool = False
+    """Whether it has keys, and db trusts nothing of Microsoft's: the guest's owner wants it so."""
 
 
 class _Signature(Record):
@@ -72,6 +75,8 @@ def trust_of(variables: Variables) -> Trust:
             for one in wanted
             if one not in names[name]
         ],
+        any(name in variables for name in (PK, KEK, DB))
+        and not any(one.startswith(_MICROSOFT) for one in names[DB]),
     )
 
 

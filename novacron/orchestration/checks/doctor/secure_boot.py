@@ -24,6 +24,12 @@ async def check_secure_boot(inventory: Inventory, pools: Pools) -> Finding:
             return from_error("secure_boot.no_firmware", exc, "install the package ovmf")
         return skipped("secure_boot.unused", f"no VM uses it; {exc.what}")
     found = {vm.name: await status.read_status(pools, vm) for vm in vms}
+    own = {name: one for name, one in found.items() if one and one.has_own_keys}
+    if idle := [name for name, one in own.items() if one.problem]:
+        summary = f"{', '.join(idle)}: {own[idle[0]].problem}"
+        return warning("secure_boot.not_enforced", summary, status.ENFORCE_OWN_KEYS)
+    if own and len(own) == len(vms):
+        return ok(f"each VM that uses it enforces keys of its own: {', '.join(own)}")
     problems = {name: one.problem for name, one in found.items() if one and one.problem}
     renew = "stop each VM and run `novacron vm firmware NAME --renew-keys`"
     if template.trust.missing:
@@ -44,4 +50,5 @@ async def check_secure_boot(inventory: Inventory, pools: Pools) -> Finding:
         return warning("secure_boot.old_keys", summary, renew)
     if unread := [name for name, one in found.items() if one is None]:
         return skipped("secure_boot.unread", f"cannot read the variables of {', '.join(unread)}")
-    return ok(f"Microsoft's 2023 certificates are in {template.path}, and in each VM that uses it")
+    summary = f"Microsoft's 2023 certificates are in {template.path}, and in each VM that uses it"
+    return ok(summary + (f", except those with own keys: {', '.join(own)}" if own else ""))

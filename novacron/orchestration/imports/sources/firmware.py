@@ -2,42 +2,50 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Collection, Mapping
-
-import trio
+from collections.abc import Collection, Iterable, Mapping
 
 from novacron.vm.devices import state_files
 from novacron.vm.devices.firmware import variables_file
 from novacron.vm.devices.registry import companion_devices
 from novacron.vm.errors import VmConflictError
-from novacron.vm.foreign.descriptor import UEFI
+from novacron.vm.foreign.descriptor import LOST_STATE, UEFI
 from novacron.vm.sources.model import Firmware
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
-from novacron.vm.uefi import templates
-from novacron.vm.uefi.variable_store import VariableStoreError, read_variables, with_variables
+from novacron.vm.uefi.imported import ImportedVariables
 
 
-async def convert(vm: Vm, firmware: Firmware) -> dict[str, bytes]:
+def convert(vm: Vm, firmware: Firmware, variables: ImportedVariables | None) -> dict[str, bytes]:
     """Return the state files of *vm* that the source's can fill, by ``UEFI`` or a device's setting."""
     found = {
         device.setting: device.imported_state(vm, firmware.device_states.get(device.setting, b""))
         for device in companion_devices(vm)
     }
-    if vm.firmware == "uefi" and firmware.uefi_variables:
-        found[UEFI] = await trio.to_thread.run_sync(_variables, vm, firmware.uefi_variables)
+    found[UEFI] = variables.content if variables else b""
     return {key: content for key, content in found.items() if content}
 
 
-def _variables(vm: Vm, content: bytes) -> bytes:
-    with contextlib.suppress(VariableStoreError, VmConflictError):
-        if not vm.secure_boot:
-            return templates.converted(content, secure_boot=False) or b""
-        # The guest's own keys, and no others: they decide what boots, and its TPM measures them.
-        template = templates.find_template(secure_boot=True).content
-        return with_variables(template, read_variables(content).items())
-    return b""
+def with_final_secure_boot(vm: Vm, variables: ImportedVariables | None, what: str) -> Vm:
+    """Follow a guest that has turned Secure Boot on or off since the plan. Raises VmConflictError."""
+    if variables is None:
+        return vm
+    if variables.secure_boot and vm.chipset != "q35":
+        raise VmConflictError(
+            what,
+            why="the guest has turned Secure Boot on since the import began, which needs the chipset q35",
+            remedy="import it again",
+        )
+    return vm.model_copy(update={"secure_boot": variables.secure_boot})
+
+
+def final_losses(
+    planned: Iterable[str], before: ImportedVariables | None, after: ImportedVariables | None
+) -> list[str]:
+    """Return the *planned* losses, with those of the final variables in place of the earlier ones."""
+    if after is None:
+        return [*planned]
+    outdated = before.losses if before else (LOST_STATE[UEFI],)
+    return [*(line for line in planned if line not in outdated), *after.losses]
 
 
 def notes_on_kept(vm: Vm, kept: Collection[str]) -> list[str]:

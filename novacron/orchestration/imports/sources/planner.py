@@ -23,6 +23,7 @@ from novacron.orchestration.imports.sources.networks import choose_networks, net
 from novacron.orchestration.imports.sources.originals import Originals
 from novacron.orchestration.imports.sources.records import Import, Source, origin_of
 from novacron.orchestration.imports.sources.requests import ImportFromSource
+from novacron.orchestration.imports.variables import as_decided, notes_on_decision, read_imported
 from novacron.orchestration.networks.records import NETWORKS, NICS
 from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.scheduler.service import Platform
@@ -37,6 +38,7 @@ from novacron.vm.sources.model import Firmware, Inspection, SourceDisk, SourceVm
 from novacron.vm.spec import Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.backup_chains import imported_disks
+from novacron.vm.uefi.imported import ImportedVariables
 
 
 @dataclass
@@ -52,6 +54,8 @@ class Plan:
     foreign: ForeignVm | None = None
     """With only the NICs that are kept."""
     vm: Vm | None = None
+    variables: ImportedVariables | None = None
+    """Those of :attr:`firmware_state`, unless they are lost."""
     kept: frozenset[str] = frozenset()
     """The keys of the state files that the source fills; see ``firmware.convert``."""
     losses: list[str] = field(default_factory=list)
@@ -142,6 +146,9 @@ class Planner:
     async def _build(
         self, plan: Plan, whole: ForeignVm, request: ImportFromSource, platform: Platform
     ) -> None:
+        plan.variables = await read_imported(whole, plan.firmware_state.uefi_variables)
+        plan.warnings += notes_on_decision(whole, plan.variables)
+        whole = as_decided(whole, plan.variables)
         project = project_of(request.name) if request.name else request.project or DEFAULT_PROJECT
         name = request.name
         if request.trial and not name and whole.name:
@@ -166,13 +173,14 @@ class Planner:
         settings = {"autostart": autostart, "tags": kept_tags(plan.original)}
         plan.vm = vm.model_copy(update={"autostart": "never"} if request.trial else settings)
         plan.foreign = foreign
-        plan.kept = frozenset(await firmware.convert(vm, plan.firmware_state))
+        plan.kept = frozenset(firmware.convert(vm, plan.firmware_state, plan.variables))
         plan.losses = real_losses(plan.original, omitted, plan.kept, whole.nics)
         plan.losses += [
             f"{nic.label} ({network_of(nic)}): it is mapped to no network"
             for nic in nics
             if nic not in networks and nic not in unmapped
         ]
+        plan.losses += plan.variables.losses if plan.variables else ()
         plan.warnings += firmware.notes_on_kept(vm, plan.kept)
 
     async def admit(

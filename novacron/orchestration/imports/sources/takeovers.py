@@ -20,6 +20,7 @@ from novacron.orchestration.imports.sources.planner import Plan, Planner
 from novacron.orchestration.imports.sources.records import Import
 from novacron.orchestration.imports.sources.registry import SourceRegistry
 from novacron.orchestration.imports.sources.requests import ImportFromSource
+from novacron.orchestration.imports.variables import notes_on_decision, read_imported
 from novacron.orchestration.storage.archive_imports import RemoveImport
 from novacron.orchestration.vms.live_copies.imports import ImportCopies
 from novacron.orchestration.vms.live_copies.overlays import create_overlays
@@ -35,6 +36,7 @@ from novacron.vm.devices.registry import create_files
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.sources.driver import Driver
 from novacron.vm.sources.errors import SourceError
+from novacron.vm.sources.model import Firmware
 from novacron.vm.spec import Vm, VmImport
 from novacron.vm.storage.volumes import new_name
 
@@ -113,14 +115,14 @@ class Takeovers:
             await self._originals.claim(record)
             task.progress("creating the VM")
             vm = await self._create(task, plan, vm, record, request)
-            plan.warnings += await notes_on_secure_boot(self._pools, vm)
             await self._copies.connect(vm.id)
             await self._admission.admit(vm, Purpose.START if runs else Purpose.IMPORT)
             # No other VM may take its memory while it runs nowhere.
             with self._admission.reserving(vm) if runs else contextlib.nullcontext():
                 if not request.trial:
                     await self._stop_original(task, driver, plan, record, request)
-                await self._open_original(driver, plan, vm)
+                vm = await self._open_original(driver, plan, vm)
+                plan.warnings += await notes_on_secure_boot(self._pools, vm)
                 if request.trial:
                     expires_at = clock.wall() + request.trial_seconds
                     await self._originals.change(record, expires_at=expires_at)
@@ -192,19 +194,40 @@ class Takeovers:
             )
             raise
 
-    async def _open_original(self, driver: Driver, plan: Plan, vm: Vm) -> None:
+    async def _open_original(self, driver: Driver, plan: Plan, vm: Vm) -> Vm:
         """Serve the disks of the stopped original, and give *vm* its final firmware state."""
         mark = await driver.mark(plan.original.id, plan.disks)
-        if plan.kept:
-            state = await firmware.convert(vm, await driver.read_firmware(plan.original.id))
-            if not plan.kept.issubset(state):
-                raise VmConflictError(
-                    plan.what,
-                    why="its UEFI variables or its TPM's state can no longer be read",
-                    remedy="preview the import with --dry-run, and try again",
-                )
-            await firmware.install(self._pools, vm, state)
+        if any(plan.firmware_state):
+            vm = await self._take_firmware(plan, vm, await driver.read_firmware(plan.original.id))
         await self._copies.begin(vm.id, mark)
+        return vm
+
+    async def _take_firmware(self, plan: Plan, vm: Vm, final: Firmware) -> Vm:
+        """A guest may change its variables up to its shutdown, as an update of its loader does."""
+        assert plan.foreign is not None
+        variables = plan.variables
+        if final.uefi_variables != plan.firmware_state.uefi_variables:
+            variables = await read_imported(plan.foreign, final.uefi_variables)
+        state = firmware.convert(vm, final, variables)
+        if not plan.kept.issubset(state):
+            raise VmConflictError(
+                plan.what,
+                why="its UEFI variables or its TPM's state can no longer be read",
+                remedy="preview the import with --dry-run, and try again",
+            )
+        secure_boot = firmware.with_final_secure_boot(vm, variables, plan.what).secure_boot
+        await firmware.install(self._pools, vm, state)
+        plan.losses = firmware.final_losses(plan.losses, plan.variables, variables)
+        if secure_boot == vm.secure_boot:
+            return vm
+        assert plan.original.foreign is not None
+        outdated = notes_on_decision(plan.original.foreign, plan.variables)
+        plan.warnings = [one for one in plan.warnings if one not in outdated]
+        now = "on" if secure_boot else "off"
+        plan.warnings.append(
+            f"the guest turned Secure Boot {now} during the import, so it is {now} here"
+        )
+        return await self._inventory.update(vm.id, secure_boot=secure_boot)
 
     async def _commit(self, task: TaskContext, plan: Plan, vm: Vm, *, starts: bool) -> None:
         result: responses.SourceTakeResult = {
