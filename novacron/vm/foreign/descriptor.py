@@ -66,6 +66,7 @@ def read_elements(root: Element) -> ForeignVm:
         secure_boot=vm.secure_boot and vm.uefi,
         disks=tuple(sorted(checked.values(), key=lambda disk: disk != first)),
         boot_order=tuple(order),
+        nic_labels=tuple(nic.label for nic in vm.nics),
         clock="auto" if vm.clock == "utc" and not vm.windows else vm.clock,
         omitted=(*_lost_state(vm), *_lost_disk_order(vm, first), *root.losses()),
     )

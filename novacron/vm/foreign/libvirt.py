@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from novacron.vm.foreign import meaningless, scheduling
+from novacron.vm.foreign import disk_serials, meaningless, nic_places, scheduling
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import (
     AIO_MODES,
@@ -171,6 +171,7 @@ def _read_disks(domain: Element) -> dict[Element, ForeignDisk]:
             aio=disk.choice("driver/@io", AIO_MODES, ""),
             has_io_thread=has_io_thread,
         )
+        disks[disk] = disk_serials.of_libvirt(disks[disk], disk, _bus(disk), domain)
     return disks
 
 
@@ -187,7 +188,8 @@ def _read_nics(domain: Element) -> dict[Element, ForeignNic]:
         network, vlan = next(filter(None, sources), ""), parse_vlan(nic.peek("vlan/tag/@id"))
         ring = nic.choice("driver/@rx_queue_size", {str(one): one for one in NIC_RINGS}, 0)
         nics[nic] = ForeignNic(label, adapter, nic.text("mac/@address"), network, vlan, ring)
-    return nics
+    buses = nic_places.LibvirtBuses.of_domain(domain)
+    return {element: buses.with_place(nic, element) for element, nic in nics.items()}
 
 
 def _read_boot_order(

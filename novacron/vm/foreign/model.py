@@ -13,6 +13,7 @@ from novacron.vm.settings import DEFAULT_CPU_SHARES
 
 Bus = Literal["virtio", "sata"]
 Clock = Literal["auto", "utc", "local"]
+PciParent = Literal["root", "port", "bridge"]
 DISK_FORMATS = {name: name for name in ("raw", "qcow2", "vmdk", "vdi", "vhdx", "vpc")}
 CACHE_MODES = {"default": ""} | {
     name: name for name in ("none", "directsync", "writeback", "writethrough", "unsafe")
@@ -34,12 +35,26 @@ class ForeignDisk(Record):
     cache: str = ""  # in QEMU's names, like aio; empty if the descriptor does not say
     aio: str = ""
     has_io_thread: bool = False
+    serial: str = ""  # as the guest sees it, be it QEMU's default; empty if it has none, or unknown
+    link: str | None = None
+    """Its name in the guest's ``/dev/disk/by-id``: empty if it has none, and None if unknown."""
 
     def bus(self, *, windows: bool) -> Bus:
         """SATA replaces the controllers that NovaCron lacks, since nearly every guest drives it."""
         # Linux ships both virtio drivers together, whereas Windows installs each on its own.
         has_driver = ("virtio",) if windows else ("virtio", "virtio-scsi", "virtioscsi")
         return "virtio" if self.controller in has_driver else "sata"
+
+
+class NicPlace(Record):
+    """The PCI address of a NIC, as the guest of another QEMU sees it."""
+
+    parent: PciParent  # a port is a PCI Express port, and a bridge has conventional slots
+    bus: int
+    slot: int
+    function: int = 0
+    is_multifunction: bool = False
+    acpi_index: int = 0
 
 
 class ForeignNic(Record):
@@ -49,6 +64,8 @@ class ForeignNic(Record):
     network: str
     vlan: int = 0  # 0 if untagged. It is also among the VM's losses.
     receive_ring: int = 0  # 0 if the descriptor does not say
+    place: NicPlace | None = None
+    guest_name: str = ""  # what udev calls it in a Linux guest; empty if unknown
 
     @property
     def model(self) -> Literal["virtio", "e1000e"]:
@@ -79,6 +96,7 @@ class ForeignVm(Record):
     vmgenid: bool | None = None  # None if the descriptor does not say
     cpu_shares: int = DEFAULT_CPU_SHARES
     numa: Literal["auto", "off"] = "auto"
+    nic_labels: tuple[str, ...] = ()  # also of those that an import leaves out
     omitted: tuple[str, ...] = ()  # what is not carried over
 
 

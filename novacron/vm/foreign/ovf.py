@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from novacron.vm.foreign import meaningless, ovirt, scheduling, virtualbox, vmx
+from novacron.vm.foreign import meaningless, nic_places, ovirt, scheduling, virtualbox, vmx
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import BootDevice, ForeignNic, ForeignVm, address_order, import_error
 from novacron.vm.foreign.ovf_disks import read_drives, read_subtype, title_of, unit_bytes
@@ -179,6 +179,7 @@ def _read_nics(system: Element, items: list[Element]) -> dict[Element, ForeignNi
         nic = ForeignNic(
             label, ovirt.ADAPTERS.get(subtype, subtype) or "e1000e", mac, item.text("Connection")
         )
+        nic = nic_places.of_ovf(nic, item, system)
         nics[item] = virtualbox.with_adapter(nic, next(adapters, Element("")))
     return nics
 

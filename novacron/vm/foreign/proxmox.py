@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from novacron.parsing.text import parse_size, unquote
 from novacron.units import MIB
-from novacron.vm.foreign import meaningless, scheduling
+from novacron.vm.foreign import disk_serials, meaningless, nic_places, scheduling
 from novacron.vm.foreign.elements import BOOLEANS, Element
 from novacron.vm.foreign.model import (
     AIO_MODES,
@@ -88,7 +88,7 @@ def read_configuration(config: Element) -> ForeignVm:
     if model := config.text("cpu") or config.text("cpu/cputype"):
         config.note(lost_cpu_model(model))
     disks = tuple(_read_disks(config))
-    nics = tuple(map(_read_nic, _numbered(config, "net")))
+    nics = tuple(nic_places.of_proxmox(_read_nic(one), config) for one in _numbered(config, "net"))
     cpus = config.count("cores", "cores", "1") * config.count("sockets", "sockets", "1")
     memory = "memory" if config.peek("memory") else "memory/current"
     vm = ForeignVm(
@@ -133,7 +133,8 @@ def _read_disks(config: Element) -> Iterator[ForeignDisk]:
                 drive.lose(f"CD-ROM drive {drive.name}")
             else:
                 kind = config.choice("scsihw", SCSI_CONTROLLERS, "lsi") if bus == "scsi" else bus
-                yield _read_disk(drive, file_name_of(volume), kind)
+                disk = _read_disk(drive, file_name_of(volume), kind)
+                yield disk_serials.of_proxmox(disk, drive, config)
 
 
 def _read_disk(drive: Element, file: str, controller: str) -> ForeignDisk:

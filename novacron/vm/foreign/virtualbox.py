@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from novacron.vm.foreign import meaningless
+from novacron.vm.foreign import meaningless, nic_places
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import BootDevice, Clock, ForeignNic, ForeignVm, address_order
 from novacron.vm.foreign.uuids import read_virtualbox_uuid
@@ -48,7 +48,7 @@ def enabled_adapters(machine: Element) -> list[Element]:
 
 def with_adapter(nic: ForeignNic, adapter: Element) -> ForeignNic:
     adapter.known_as(meaningless.VIRTUALBOX_NIC, nic.label)
-    return nic._replace(
+    return nic_places.of_virtualbox(nic, adapter)._replace(
         adapter=adapter.choice("@type", ADAPTERS, nic.adapter),
         mac=adapter.text("@MACAddress") or nic.mac,
     )

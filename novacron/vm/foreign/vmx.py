@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 
 from novacron.units import MIB
-from novacron.vm.foreign import meaningless, scheduling
+from novacron.vm.foreign import meaningless, nic_places, scheduling
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import (
     BootDevice,
@@ -63,7 +63,10 @@ def read_vmx(vmx: Element) -> ForeignVm:
         raise import_error("the VM is encrypted", "remove the encryption in VMware's settings")
     vmx.one("annotation").lose("the annotation, which may name the initial login")
     disks = {disk.label: disk for disk in _read_disks(vmx)}
-    nics = {nic.label: nic for nic in _read_nics(vmx)}
+    nics = {
+        nic.label: nic_places.of_vmware(nic, vmx.peek(f"{nic.label}/pciSlotNumber"))
+        for nic in _read_nics(vmx)
+    }
     for kind, title in (("floppy", "floppy drive"), ("serial", "port"), ("parallel", "port")):
         for device in _present(vmx, f"{kind}([0-9]+)"):
             device.lose(f"{title} {device.name}")
