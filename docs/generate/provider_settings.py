@@ -20,7 +20,14 @@ from novacron.orchestration.frame.hardware_requests import implied_fields
 from novacron.orchestration.storage.requests import ChangeFirmware
 from novacron.placement import processors
 from novacron.vm.devices.cdrom import DRIVE_SLOTS
-from novacron.vm.settings import FULL_NAME_PATTERN, SETTINGS, Declaration, DiskBus, NicModel
+from novacron.vm.settings import (
+    FULL_NAME_PATTERN,
+    ROUND_FREEZE_SETTINGS,
+    SETTINGS,
+    Declaration,
+    DiskBus,
+    NicModel,
+)
 
 TARGET = Path(__file__).resolve().parents[2] / "integrations/opentofu/internal/vms/settings.gen.go"
 
@@ -31,6 +38,7 @@ OFFERED = {
     *("network_bps", "on_node_loss", "replicate_seconds", "on_host_shutdown", "protect", "tags"),
     *("description", "balancing", "max_cpus", "max_memory_bytes"),
     *("numa", "cpu_shares"),
+    *("freeze_backups", "freeze_replicas", "freeze_sites"),
     *("disk_cache", "nic_ring", "io_threads"),
 }
 WRITTEN_BY_HAND = {
@@ -65,6 +73,10 @@ _KEPT = {
     "cpu_model": "auto",
     "vmgenid": "on, once all nodes and paired sites support it",
     "disk_cache": "auto, once all nodes and paired sites support it",
+    **dict.fromkeys(
+        ROUND_FREEZE_SETTINGS,
+        "true, or false for Windows once all nodes and paired sites support it",
+    ),
     "display": "vnc with an ISO or for Windows, otherwise none",
     "firmware": "bios, or uefi with Secure Boot or for Windows",
     "chipset": "i440fx, or q35 if another setting needs it",

@@ -51,3 +51,6 @@ class OtherSettings(TypedDict):
     uuid: NotRequired[str]
     numa: NotRequired[Literal["auto", "off"]]
     cpu_shares: NotRequired[int]
+    freeze_backups: NotRequired[bool]
+    freeze_replicas: NotRequired[bool]
+    freeze_sites: NotRequired[bool]

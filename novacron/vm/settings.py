@@ -18,6 +18,7 @@ from novacron.vm.versions import (
     GROWTH_SPEC_VERSION,
     IDENTITY_SPEC_VERSION,
     SPEED_SPEC_VERSION,
+    WINDOWS_SPEC_VERSION,
     Since,
 )
 
@@ -50,6 +51,8 @@ MAX_CPU_SHARES: Final = 10000  # Both are those of the kernel's cpu.weight.
 QEMU_NIC_RING: Final = 256  # its default
 NIC_RINGS: Final = (QEMU_NIC_RING, 512, 1024)
 MANAGED_BY_VERSION: Final = 6  # the spec version of ``Vm.managed_by``
+ROUND_FREEZE_SETTINGS: Final = ("freeze_replicas", "freeze_sites")  # off for a new Windows VM
+FREEZE_SETTINGS: Final = ("freeze_backups", *ROUND_FREEZE_SETTINGS)
 
 DiskBus = Literal["virtio", "sata", "scsi"]
 DiskCache = Literal["auto", "direct", "cached"]
@@ -611,6 +614,47 @@ class PolicySettings:
             ),
         ),
     ] = "stay"
+    freeze_backups: Annotated[
+        bool,
+        Since(WINDOWS_SPEC_VERSION, "--no-freeze-backups"),
+        Setting(
+            "Whether the guest agent freezes the file systems for a backup, an export, a clone and "
+            "a snapshot without memory.",
+            Option(
+                "--freeze-backups",
+                "freeze the guest's file systems for backups, exports, clones and snapshots without "
+                "memory (default for a new VM: on)",
+            ),
+            listed=False,
+        ),
+    ] = True
+    freeze_replicas: Annotated[
+        bool,
+        Since(WINDOWS_SPEC_VERSION, "--no-freeze-replicas"),
+        Setting(
+            "Whether the guest agent freezes the file systems for each round of the replica, at "
+            "intervals of a minute or more.",
+            Option(
+                "--freeze-replicas",
+                "freeze them for each round of the replica, at intervals of a minute or more "
+                "(default for a new VM: on, but off for Windows)",
+            ),
+            listed=False,
+        ),
+    ] = True
+    freeze_sites: Annotated[
+        bool,
+        Since(WINDOWS_SPEC_VERSION, "--no-freeze-sites"),
+        Setting(
+            "Whether the guest agent freezes the file systems for each round to a paired site.",
+            Option(
+                "--freeze-sites",
+                "freeze them for each round to a paired site (default for a new VM: on, but off for "
+                "Windows)",
+            ),
+            listed=False,
+        ),
+    ] = True
     protect: Annotated[
         bool,
         Since(2, "--protect"),

@@ -55,7 +55,7 @@ _SETTING_FIELDS = """
     pci_devices display hyperv clock boot_order vmgenid uuid restart autostart ready where network_bps
     on_node_loss replicate_seconds on_host_shutdown protect tags description host_loopback
     publish.protocol publish.host_address publish.host_port publish.guest_port nic_queues
-    nic_ring disk_cache io_threads
+    nic_ring disk_cache io_threads freeze_backups freeze_replicas freeze_sites
     max_cpus max_memory_bytes balancing numa cpu_shares"""
 NEW_VM_FIELDS = f"""
     name:new pool:pool image:image kernel:image initrd:image iso:image extra_isos:image

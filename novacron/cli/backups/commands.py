@@ -20,7 +20,7 @@ from novacron.cli.output.manual_pages import see_lines
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
-from novacron.cli.task_progress import EXIT_FAILED, SHORT_ID_LENGTH, TaskRunner
+from novacron.cli.task_progress import EXIT_FAILED, SHORT_ID_LENGTH, TaskRunner, with_notes
 from novacron.cli.times import format_time
 from novacron.errors import ApiError
 from novacron.vm.errors import ListingIncompleteError
@@ -46,7 +46,8 @@ def create_backups(args: argparse.Namespace) -> int:
         notes = [
             cell(f"{disk} was read in full: {why}") for disk, why in result["full_reads"].items()
         ]
-        return "\n".join([f"created {describe_backup(task)}: {read} read, {new} new", *notes])
+        lines = [f"created {describe_backup(task)}: {read} read, {new} new", *notes]
+        return with_notes("\n".join(lines), task)
 
     def start(vm: str, client: NodeClient) -> Any:
         return client.post(f"vms/{quote_segment(vm)}/backups", request)
@@ -124,7 +125,7 @@ def delete_backups(args: argparse.Namespace) -> int:
 COMMANDS = [
     Command(
         "create - Back up VMs now",
-        "Back up running or stopped VMs. With a guest agent, file systems are frozen for an instant.",
+        "Back up running or stopped VMs. With a guest agent, file systems are frozen for an instant,\nunless the VM has --no-freeze-backups.",
         {"novacron backup create web db --to vault": ""},
         create_backups,
         argument("VM", "VM name or id", dest="vms", nargs="+"),

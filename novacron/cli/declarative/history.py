@@ -17,7 +17,7 @@ from novacron.cli.declarative.vm_state import ROOT_DISK, attachment, read_firewa
 from novacron.orchestration.frame.hardware_requests import implied_fields
 from novacron.orchestration.frame.requests import NewNic
 from novacron.placement.processors import AUTO
-from novacron.vm.settings import SETTINGS
+from novacron.vm.settings import ROUND_FREEZE_SETTINGS, SETTINGS
 
 _NEW_NIC = {
     name: one.default
@@ -110,6 +110,7 @@ def _initial_values(wanted: View) -> dict[str, Any]:
             "display": "vnc" if "iso" in given else "none",
             "append": "console=ttyS0" if kernel else "",
         }
+        | dict.fromkeys(ROUND_FREEZE_SETTINGS, given.get("os") != "windows")
         | implied_fields(given)
     )
 

@@ -20,6 +20,7 @@ from novacron.cli.declarative.vm_state import (
     read_state,
 )
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
+from novacron.vm.settings import ROUND_FREEZE_SETTINGS
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -57,6 +58,8 @@ def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
         state["cpu_model"] = as_auto(state["cpu_model"])
     state |= {"uuid": state["uuid"] or None, "vmgenid": vm.get("vmgenid")}
     state["disk_cache"] = vm.get("disk_cache")
+    for name in ROUND_FREEZE_SETTINGS:  # For Windows, no line would mean off.
+        state[name] = vm.get(name) if state["os"] == "windows" or not state[name] else None
     if not state["disks"]:
         state["pool"] = next((one["pool"] for one in vm["disks"] if one["kind"] == "seed"), None)
     for nic in state["nics"]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import secrets
 from collections import defaultdict
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
 from weakref import WeakValueDictionary
@@ -40,7 +40,9 @@ from novacron.orchestration.storage.temporary_snapshots import (
     ReleaseSnapshot,
     TemporarySnapshots,
 )
+from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.pacing import clock
+from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Reading, Resource, Traits
@@ -78,6 +80,13 @@ class BackupTask(TaskArguments):
     schedule: str = ""
     due_at: float = 0.0
     by_members: Annotated[bool, OMITTED_IF_EMPTY] = False
+
+
+class _Created(Record):
+    backup: Backup
+    read_bytes: int
+    full_reads: dict[str, str]
+    notes: Sequence[str] = ()
 
 
 class LeftProjectError(VmConflictError):
@@ -121,7 +130,7 @@ class BackupCreation:
         lock = self._locks.setdefault((arguments.vm, target), trio.Lock())
         try:
             async with lock, self._slots[target]:
-                backup, read_bytes, full_reads = await self._back_up(task, arguments)
+                backup, read_bytes, full_reads, notes = await self._back_up(task, arguments)
         except LeftProjectError:
             raise  # Nothing has failed for the VM's new project.
         except Exception as exc:
@@ -143,7 +152,7 @@ class BackupCreation:
             "read_bytes": read_bytes,
             "full_reads": full_reads,
         }
-        await task.commit(result=result)
+        await task.commit(result={**result, **as_warning(notes)})
 
     def _record_failure(self, arguments: BackupTask, error: str, status: BackupStatus) -> None:
         target = arguments.target
@@ -152,9 +161,7 @@ class BackupCreation:
             status.failed_schedules[target] = arguments.schedule
         status.errors[target] = error
 
-    async def _back_up(
-        self, task: TaskContext, arguments: BackupTask
-    ) -> tuple[Backup, int, dict[str, str]]:
+    async def _back_up(self, task: TaskContext, arguments: BackupTask) -> _Created:
         vm = self._inventory.vms.get(arguments.vm)
         if vm is None or not await self._views.suit(vm):
             return await self._attempt(task, arguments, viewed=False)
@@ -171,14 +178,12 @@ class BackupCreation:
         async with self._snapshots.reading(vm, name):
             yield await self._snapshots.create(vm, name, caller, bitmap, prepare), {}
 
-    async def _attempt(
-        self, task: TaskContext, arguments: BackupTask, *, viewed: bool
-    ) -> tuple[Backup, int, dict[str, str]]:
+    async def _attempt(self, task: TaskContext, arguments: BackupTask, *, viewed: bool) -> _Created:
         repository, index = await self._library.open(task, arguments.target, arguments.vm)
         # The node that made it may have been lost before it could say so.
         for earlier in index.backups if arguments.schedule else ():
             if (earlier.schedule, earlier.due_at) == (arguments.schedule, arguments.due_at):
-                return earlier, 0, {}
+                return _Created(earlier, 0, {})
         vm, id = self._inventory.get(arguments.vm), secrets.token_hex(8)
         _check_covered(arguments, vm)
         if directory := repository.directory:
@@ -212,7 +217,7 @@ class BackupCreation:
         if not viewed:
             task.progress("merging overlays")
             await self._snapshots.wait_deleted(vm, snapshot)
-        return backup, writer.read_bytes, writer.full_reads
+        return _Created(backup, writer.read_bytes, writer.full_reads, capture.notes)
 
     async def _check_still_owned(self, vm: Vm, snapshot: str) -> None:
         """Raise VmError if another node may have changed the disks or *snapshot* being read."""

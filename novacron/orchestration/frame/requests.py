@@ -20,6 +20,7 @@ from novacron.vm.settings import (
     FULL_NAME_PATTERN,
     NAME_PATTERN,
     REFERENCE_LIMITS,
+    ROUND_FREEZE_SETTINGS,
     SETTINGS,
     TAG_PATTERN,
     Declaration,
@@ -149,6 +150,8 @@ def _auto_field(name: str, choice: str) -> Any:
     return _setting_field(one, None, f"{one.setting.description} Null: {choice}.")
 
 
+_UNLESS_WINDOWS = "on, but off for Windows once all nodes and paired sites support it"
+
 if TYPE_CHECKING:
 
     class _NewSettings(Request, HardwareSettings, PolicySettings): ...
@@ -216,6 +219,8 @@ class CreateVm(NewHardware, _NewSettings):
     disk_cache: DiskCache | None = _auto_field(
         "disk_cache", "auto, once all nodes and paired sites support it"
     )  # type: ignore[assignment]
+    freeze_replicas: bool | None = _auto_field("freeze_replicas", _UNLESS_WINDOWS)  # type: ignore[assignment]
+    freeze_sites: bool | None = _auto_field("freeze_sites", _UNLESS_WINDOWS)  # type: ignore[assignment]
     ssh_keys: tuple[Annotated[str, Field(max_length=16384)], ...] = Field(
         (), max_length=64, description="SSH public keys that cloud-init installs in the guest."
     )
@@ -245,7 +250,9 @@ class CreateVm(NewHardware, _NewSettings):
     def _unset_new_defaults(self) -> Self:
         """Unset newer settings left at their default: an older node rejects fields it lacks."""
         self.model_fields_set.difference_update(
-            name for name in ("vmgenid", "disk_cache") if getattr(self, name) is None
+            name
+            for name in ("vmgenid", "disk_cache", *ROUND_FREEZE_SETTINGS)
+            if getattr(self, name) is None
         )
         if implied_fields(dict(self)):
             return self  # Here a default is a choice, which the next node must see.

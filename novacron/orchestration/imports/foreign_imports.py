@@ -26,6 +26,7 @@ from novacron.orchestration.networks.addresses import parse_mac
 from novacron.orchestration.scheduler.cluster_cpu import note_on_cpu
 from novacron.orchestration.scheduler.service import Platform
 from novacron.orchestration.storage.archive_imports import Adapt, VmImports
+from novacron.orchestration.vms.freezing import with_freeze_defaults
 from novacron.parsing.project_names import DEFAULT_PROJECT, in_project
 from novacron.parsing.text import format_count, format_size
 from novacron.tasks.queue import Task, TaskContext
@@ -211,6 +212,9 @@ class ForeignImports:
         if is_supported is None:
             omitted.append(note_on_generation_id(vm.name))
         vm = await with_scheduling_of(source, vm, self._admission, omitted)
+        releases = self._admission.releases
+        vm, frozen = await with_freeze_defaults(vm, releases, never=not source.freezes)
+        omitted += filter(None, [frozen])
         if not platform.is_sure:
             omitted.append(note_on_cpu(vm.name))
         vm = await self._with_nics(vm, source.nics, options, omitted)

@@ -41,7 +41,7 @@ from novacron.vm.errors import (
     VmCapacityError,
     VmUnresponsiveError,
 )
-from novacron.vm.settings import SETTINGS
+from novacron.vm.settings import FREEZE_SETTINGS, SETTINGS
 from novacron.vm.spec import Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.images.names import is_catalog_name
@@ -355,9 +355,9 @@ class VmCreation:
 
 
 def _for_release(request: CreateVm, spec_version: int) -> CreateVm:
-    """An older node rejects ``vmgenid: false`` and ``disk_cache: cached``, although it does that."""
-    for setting in (SETTINGS["vmgenid"], SETTINGS["disk_cache"]):
-        name = setting.name
+    """An older node rejects ``vmgenid: false`` and the like, although it does just that."""
+    for name in ("vmgenid", "disk_cache", *FREEZE_SETTINGS):
+        setting = SETTINGS[name]
         if getattr(request, name) == setting.default and spec_version < setting.spec_version:
             request = request.model_copy(update={name: None})
             request.model_fields_set.discard(name)

@@ -16,12 +16,14 @@ from novacron.orchestration.storage.images.fetcher import ImageFetcher, Source, 
 from novacron.orchestration.vms.blueprint import build_vm, outline_vm
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.device_models import check_boot_disk, with_checked_boot_order
+from novacron.orchestration.vms.freezing import with_freeze_defaults
 from novacron.orchestration.vms.io_defaults import with_io_defaults
 from novacron.orchestration.vms.provisioner import CreatePlan
 from novacron.placement.default_cpu import NewCpu
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.devices.nic import check_queues_apply
+from novacron.vm.settings import FREEZE_SETTINGS
 from novacron.vm.spec import Image
 from novacron.vm.storage.images.names import is_catalog_name, stored_name
 from novacron.vm.versions import IDENTITY_SPEC_VERSION, SPEED_SPEC_VERSION
@@ -132,7 +134,9 @@ class CreatePlanner:
             chooses_cache=request.disk_cache is None,
             is_supported=bool(await self._admission.releases.all_support(SPEED_SPEC_VERSION)),
         )
-        return plan._replace(vm=vm, note=note)
+        chosen = request.model_dump(include={*FREEZE_SETTINGS}, exclude_none=True)
+        vm, frozen = await with_freeze_defaults(vm, self._admission.releases, chosen=chosen)
+        return plan._replace(vm=vm, note="; ".join(filter(None, (note, frozen))))
 
     async def check_outline(
         self, request: ResolvedRequest, image_bytes: int, replaced: Replaced | None = None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.pacing import clock
@@ -21,13 +21,22 @@ class Capture(Record):
     state: Mapping[str, bytes]
     """The content of its state files, by name."""
     frozen: bool = False
-    """Whether the guest was running and had frozen its file systems."""
+    """Whether the guest was running and its thaw has confirmed the freeze."""
     taken_at: float | None = None
     """When a running guest's writes began to go elsewhere. Its task may end seconds later."""
+    notes: Sequence[str] = ()
+    """Why a freeze has failed, for the warning of the task."""
 
 
 async def capture(
-    task: TaskContext, pools: Pools, layers: Overlays, vm: Vm, guest: Guest | None, bitmap: str = ""
+    task: TaskContext,
+    pools: Pools,
+    layers: Overlays,
+    vm: Vm,
+    guest: Guest | None,
+    bitmap: str = "",
+    *,
+    freezes: bool,
 ) -> Capture:
     """Capture *vm*, which *task* holds, by adding overlays that the next merge removes.
 
@@ -40,11 +49,11 @@ async def capture(
         for driver, _, overlay in tracked:
             await driver.add_bitmap(overlay, bitmap)
         return Capture(vm, await state_files.read_all(pools, vm, {}))
-    async with guest.frozen() as frozen:
+    async with guest.frozen(is_wanted=freezes) as freeze:
         # Before the switch, which carries it over, so that no write is missed.
         for driver, current, _ in tracked:
             await driver.add_bitmap(current, bitmap, guest)
         await live_layers.switch_overlays(guest, overlays)
         taken_at = clock.wall()
         state = await state_files.read_all(pools, vm, {})
-    return Capture(vm, state, frozen, taken_at)
+    return Capture(vm, state, freeze.has_held, taken_at, freeze.notes())

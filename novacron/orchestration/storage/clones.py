@@ -35,7 +35,7 @@ from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
 from novacron.vm.devices import registry, state_files
 from novacron.vm.errors import VmNotFoundError
-from novacron.vm.settings import SETTINGS
+from novacron.vm.settings import FREEZE_SETTINGS, SETTINGS
 from novacron.vm.spec import Disk, Nic, Snapshot, Vm, VmSpec
 from novacron.vm.storage import allocation
 from novacron.vm.storage.drivers import driver_for
@@ -145,8 +145,9 @@ class Clones:
             await task.record_undo(UndoCreate(id=clone.id), self._inventory.to_record(clone))
             self._inventory.cache(clone)
         if guest is not None:
+            step = partial(capture, task, self._pools, self._overlays, source, guest)
             captured = await shared.as_owner(
-                source.id, partial(capture, task, self._pools, self._overlays, source, guest)
+                source.id, partial(step, freezes=source.freeze_backups)
             )
         else:
             copies = snapshot.state_files if snapshot else {}
@@ -167,7 +168,7 @@ class Clones:
         clone = self._inventory.get(clone.id)
         shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
         taken = (one.note_on_taken_name() for one in self._hooks.site_vms_named(clone.name))
-        warning = as_warning([*notes_on_clone(template, clone), *taken])
+        warning = as_warning([*captured.notes, *notes_on_clone(template, clone), *taken])
         result: responses.NewVmResult = {"vm": shown, "frozen": captured.frozen}
         await task.commit(result=result | warning)
 
@@ -200,7 +201,12 @@ def clone_record(vm: Vm, name: str, id: str = "") -> Vm:
 
 def _isolated(vm: Vm) -> Vm:
     """Return *vm* such that its clone can neither reach anything nor start by itself."""
-    policies = {name: one.default for name, one in SETTINGS.items() if not one.hardware}
+    # What a freeze does to a guest, it does to its clone.
+    policies = {
+        name: one.default
+        for name, one in SETTINGS.items()
+        if not one.hardware and name not in FREEZE_SETTINGS
+    }
     cut_off = {"nics": (), "nic_queues": 0, "firewall": None, "pci_devices": (), "related_ids": {}}
     alone = vm.model_copy(update=policies | cut_off | {"autostart": "never", "restart": "no"})
     return remembering_removed(vm, alone)

@@ -144,7 +144,8 @@ class DiskViews:
         await task.record_undo(undo)  # A node that is killed may leave the guest paused.
         await trio.Path(guest.directory / VIEW_MARKER).touch()
         views = await bounded_views.prepare(self._pools, guest, self._reader, writable_disks(vm))
-        async with guest.frozen() as frozen:
+        freezes = vm.freeze_backups if self._reader == "backup" else vm.freeze_sites
+        async with guest.frozen(is_wanted=freezes) as freeze:
             async with bounded_views.one_instant(guest, views):
                 # First, so that no write after the instant is missed.
                 await self._add_bitmaps(vm, bitmap, guest)
@@ -154,7 +155,7 @@ class DiskViews:
             state = await state_files.read_all(self._pools, vm, {})
         await guest.refresh_disks()
         reading.views = {view.disk.id: view for view in views}
-        reading.capture = Capture(vm, state, frozen, taken_at)
+        reading.capture = Capture(vm, state, freeze.has_held, taken_at, freeze.notes())
         return reading.capture
 
     async def _add_bitmaps(self, vm: Vm, bitmap: str, guest: Guest | None) -> None:

@@ -20,6 +20,7 @@ from novacron.orchestration.storage.temporary_snapshots import (
     TemporarySnapshots,
     interrupted_error,
 )
+from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import ENDED, TaskArguments, check_done
 from novacron.tasks.traits import Reading, Resource, Traits
@@ -108,4 +109,10 @@ class VmExports:
                 )
         except trio.BrokenResourceError:
             raise interrupted_error(task.task.subject, name) from None
-        await task.commit(result={"id": arguments.id, "name": client.capture.vm.name})
+        await task.commit(
+            result={
+                "id": arguments.id,
+                "name": client.capture.vm.name,
+                **as_warning(client.capture.notes),
+            }
+        )

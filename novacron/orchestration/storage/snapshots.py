@@ -316,11 +316,13 @@ class Snapshots:
             await check_devices()
             await snapshot_disks_and_state()
 
+        notes: list[str] = []
         if guest is None:
             await snapshot_disks_and_state()
         elif snapshot.memory is None:
-            async with guest.frozen():
+            async with guest.frozen(is_wanted=vm.freeze_backups) as freeze:
                 await snapshot_disks_and_state()
+            notes += freeze.notes()
         else:
             size = (snapshot.hardware or vm).memory_bytes
             padded = ram_padding.is_padded(await ram_padding.running_bytes(guest))
@@ -342,10 +344,9 @@ class Snapshots:
                     "padded_ram": padded,
                 }
             )
-        notes = []
         if snapshot.thick_bytes:
             taken = with_snapshot_added(self._inventory.get(vm.id), snapshot)
-            notes = await self._restores.notes_on_room(taken, snapshot)
+            notes += await self._restores.notes_on_room(taken, snapshot)
         result = {
             "id": vm.id,
             "name": vm.name,

@@ -18,6 +18,7 @@ from novacron.orchestration.frame.controller import Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, reader_of
 from novacron.orchestration.storage.capture import Capture, capture
+from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.shared_volumes import with_leftovers
 from novacron.tasks.queue import TaskContext
@@ -286,8 +287,7 @@ class TemporarySnapshots:
             async with step.running:
                 with step.scope:
                     await trio.lowlevel.checkpoint_if_cancelled()
-                    vm, _, frozen, _ = await step.run(task)
-                    await task.commit(result={"id": vm.id, "name": vm.name, "frozen": frozen})
+                    await task.commit(result=_result(await step.run(task)))
                     return
         request = self._requests.get(arguments.snapshot)
         if request is None:
@@ -296,8 +296,11 @@ class TemporarySnapshots:
         vm = self._inventory.get(arguments.id)
         if request.prepare is not None:
             await request.prepare(vm, guest)
+        freezes = (
+            vm.freeze_sites if reader_of(arguments.snapshot) is Use.ROUND else vm.freeze_backups
+        )
         request.capture = await capture(
-            task, self._pools, self._overlays, vm, guest, request.bitmap
+            task, self._pools, self._overlays, vm, guest, request.bitmap, freezes=freezes
         )
         # It never becomes `current`, so no other snapshot gets it as its parent.
         snapshot = Snapshot(
@@ -306,7 +309,7 @@ class TemporarySnapshots:
             hardware=vm.hardware(),
             temporary=True,
         )
-        result = {"id": vm.id, "name": vm.name, "frozen": request.capture.frozen}
+        result = _result(request.capture)
         await self._inventory.modify(
             vm.id,
             lambda now: now.model_copy(update={"snapshots": (*now.snapshots, snapshot)}),
@@ -348,6 +351,11 @@ class TemporarySnapshots:
             # Each round adds an overlay, so their merges cannot wait for the end of a long backup.
             use = Use.BRIEF_TASK if reader_of(name) is Use.ROUND else Use.MERGE
             await self._overlays.consolidate(vm.id, discarded, task, use=use)
+
+
+def _result(captured: Capture) -> dict[str, object]:
+    vm = captured.vm
+    return {"id": vm.id, "name": vm.name, "frozen": captured.frozen, **as_warning(captured.notes)}
 
 
 def interrupted_error(vm_name: str, name: str) -> VmError:

@@ -97,6 +97,7 @@ class ForeignVm(Record):
     cpu_shares: int = DEFAULT_CPU_SHARES
     numa: Literal["auto", "off"] = "auto"
     nic_labels: tuple[str, ...] = ()  # also of those that an import leaves out
+    freezes: bool = True  # False if its host was told not to freeze its file systems
     omitted: tuple[str, ...] = ()  # what is not carried over
 
 

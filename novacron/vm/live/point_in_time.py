@@ -147,7 +147,7 @@ async def open_running(
             tracked.add(disk.id)
         await _add_scratch_file(pools, hypervisor, guest, disk, node)
         actions += _backup_actions(disk, node, earlier if disk.id in tracked else "")
-    async with guest.frozen() if freeze else contextlib.nullcontext():
+    async with guest.frozen(is_wanted=freeze):
         for node in filter(None, nodes):
             await bitmaps.add(guest, node, _bitmap_name(checkpoint))
         await guest.execute("transaction", {"actions": actions}, within=IO_TIMEOUT_SECONDS)
@@ -186,7 +186,7 @@ async def _open_bounded(
     bounded = await bounded_views.prepare(pools, guest, "replica", disks)
     usable = [await _prune_bitmaps(guest, view.node, but=earlier) for view in bounded]
     async with (
-        guest.frozen() if freeze else contextlib.nullcontext(),
+        guest.frozen(is_wanted=freeze),
         bounded_views.one_instant(guest, bounded),
     ):
         for view in bounded:

@@ -2,6 +2,10 @@
 
 A guest that stays frozen hangs at its next write. So a marker in the VM's run directory precedes every
 freeze, and only a confirmed thaw removes it: whichever run of the node finds the marker thaws the guest.
+
+Only the thaw tells whether a freeze has held. Windows releases writes after ten seconds, but its agent
+goes on calling the guest frozen, and then answers the thaw with an error. A guest that has rebooted, or
+that someone else has thawed, has no file system left to thaw.
 """
 
 from __future__ import annotations
@@ -9,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from pathlib import Path
 
 import trio
@@ -24,9 +29,24 @@ MARKER = "frozen"
 STATUS_TIMEOUT_SECONDS = 10.0
 FREEZE_TIMEOUT_SECONDS = 60.0  # the guest first writes out its page cache
 THAW_TIMEOUT_SECONDS = 10.0
+CONFIRMATION_TIMEOUT_SECONDS = 60.0  # Windows answers only once all its VSS writers have finished
 RETRY_INTERVAL_SECONDS = 1.0
 THAW_WAIT_SECONDS = 15.0  # less than a request may take
 THAW_POLL_SECONDS = 0.05
+
+
+@dataclass
+class Freeze:
+    """The outcome of a freeze, which is known only once its block has ended."""
+
+    has_held: bool = False
+    failure: str = ""
+    """Why it has not held. Empty if none was tried, as for a guest without an agent."""
+
+    def notes(self) -> list[str]:
+        """Return the warning for the result of the task that has copied the disks, if any."""
+        note = f"the file systems were not frozen, so the disks look as after a power cut: {self.failure}"
+        return [note] if self.failure else []
 
 
 class FilesystemFreezer:
@@ -42,12 +62,17 @@ class FilesystemFreezer:
         """Whether the last attempt to thaw has failed."""
 
     @contextlib.asynccontextmanager
-    async def frozen(self) -> AsyncIterator[bool]:
-        """Freeze the guest's file systems during the block; yield False if the agent fails to."""
+    async def frozen(self) -> AsyncIterator[Freeze]:
+        """Freeze the guest's file systems during the block. A failure to do so does not raise."""
+        freeze = Freeze()
         # A frozen agent rejects most commands, so other callers, such as `vm exec`, wait.
         async with self._lock, self._agent.reserved() as agent:
             try:
-                yield await self._freeze_via_agent(agent)
+                count, freeze.failure = await self._freeze_via_agent(agent)
+                yield freeze
+                if not freeze.failure:
+                    freeze.failure = await self._thaw_and_judge(agent, count)
+                    freeze.has_held = not freeze.failure
             finally:
                 with trio.CancelScope(shield=True):
                     if not await self._thaw(agent):
@@ -56,6 +81,8 @@ class FilesystemFreezer:
                             extra={"vm": self._name},
                         )
                         self._thaw_failed.set()
+        for note in freeze.notes():
+            log.warning("%s", note, extra={"vm": self._name})
 
     async def run(self) -> None:
         """Thaw a guest that an earlier run of the node, or a failed thaw, left frozen."""
@@ -84,21 +111,43 @@ class FilesystemFreezer:
                     remedy="resume the VM if it is paused, and try again; otherwise restart it",
                 )
 
-    async def _freeze_via_agent(self, agent: GuestAgent) -> bool:
+    async def _freeze_via_agent(self, agent: GuestAgent) -> tuple[int, str]:
+        """Return how many file systems the thaw must find frozen, or else why there is no freeze."""
         try:
             if await agent.call("guest-fsfreeze-status", STATUS_TIMEOUT_SECONDS) == "frozen":
-                # Without a marker, another client froze the guest and decides when to thaw it.
-                return True
+                if await trio.to_thread.run_sync(presence.exists, self._marker):
+                    return 0, "the guest had not been thawed after an earlier freeze"
+                # That client decides when to thaw the guest, and so only it learns the outcome.
+                return (
+                    0,
+                    "another client of the guest agent had begun a freeze, which may not have held",
+                )
             await self._marker.touch()
-            await agent.call("guest-fsfreeze-freeze", FREEZE_TIMEOUT_SECONDS)
-        except (VmError, OSError) as exc:
-            log.warning(
-                "cannot freeze the guest's file systems; the copy is crash-consistent: %s",
-                exc,
-                extra={"vm": self._name},
-            )
-            return False
-        return True
+            count = _count(await agent.call("guest-fsfreeze-freeze", FREEZE_TIMEOUT_SECONDS))
+        except VmUnresponsiveError:
+            return 0, "the guest agent did not answer the request to freeze"
+        except VmError as exc:
+            return 0, f"the guest agent could not freeze them ({exc.why.rstrip(': ')})"
+        except OSError as exc:
+            return 0, f"the node could not record the freeze ({exc})"
+        return count, "" if count else "the guest has none that its agent can freeze"
+
+    async def _thaw_and_judge(self, agent: GuestAgent, frozen_count: int) -> str:
+        """Thaw the guest, and return why the freeze has not held, if so.
+
+        Only the first thaw can tell. After any failure the marker stays, so that more follow.
+        """
+        try:
+            count = _count(await agent.call("guest-fsfreeze-thaw", CONFIRMATION_TIMEOUT_SECONDS))
+        except VmUnresponsiveError:
+            return "the guest agent did not answer the request to thaw"
+        except VmError as exc:
+            return f"the guest agent reported an error at the thaw ({exc.why.rstrip(': ')})"
+        with contextlib.suppress(OSError):
+            await self._marker.unlink(missing_ok=True)
+        if count < frozen_count:
+            return f"the guest rebooted or was thawed meanwhile ({count} of {frozen_count} were still frozen)"
+        return ""
 
     async def _thaw(self, agent: GuestAgent) -> bool:
         """Thaw the guest; return whether confirmed. The agent is serial, so late freezes count."""
@@ -111,6 +160,11 @@ class FilesystemFreezer:
         else:
             self._is_stuck = False
         return not self._is_stuck
+
+
+def _count(answer: object) -> int:
+    """Return the number of file systems in the agent's *answer* to a freeze or a thaw."""
+    return answer if type(answer) is int and answer > 0 else 0
 
 
 async def _send_thaw_to_agent(agent: GuestAgent) -> None:

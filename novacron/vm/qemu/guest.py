@@ -25,7 +25,7 @@ from novacron.vm.qemu.command_line import AGENT, MONITOR, identity_label
 from novacron.vm.qemu.disk_errors import PREFIX, UNKNOWN_DISK, DiskErrors
 from novacron.vm.qemu.disk_io import DiskIo, of_command_line
 from novacron.vm.qemu.forward import open_port
-from novacron.vm.qemu.freeze import FilesystemFreezer
+from novacron.vm.qemu.freeze import FilesystemFreezer, Freeze
 from novacron.vm.qemu.guest_agent import GuestAgent
 from novacron.vm.qemu.guest_clock import GuestClock
 from novacron.vm.qemu.memory_limit import MemoryLimit
@@ -513,13 +513,13 @@ class Guest:
         return any(port["label"] == AGENT and port["frontend-open"] for port in ports)
 
     @contextlib.asynccontextmanager
-    async def frozen(self) -> AsyncIterator[bool]:
-        """Freeze the guest's file systems during the block if its agent can; yields whether they are."""
-        if await self.has_agent() and (await self.execute("query-status"))["running"]:
-            async with self.freezer.frozen() as frozen:
-                yield frozen
+    async def frozen(self, *, is_wanted: bool) -> AsyncIterator[Freeze]:
+        """Freeze the guest's file systems during the block, if that *is_wanted* and its agent can."""
+        if is_wanted and await self.has_agent() and (await self.execute("query-status"))["running"]:
+            async with self.freezer.frozen() as freeze:
+                yield freeze
         else:
-            yield False
+            yield Freeze()
 
     async def connect_port(self, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a TCP port of the guest. Raises VmUnresponsiveError."""

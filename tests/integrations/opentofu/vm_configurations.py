@@ -22,6 +22,8 @@ SETTINGS: dict[str, tuple[str, list[tuple[list[Any], Any]]]] = {
     "balancing": ("balancing", [([None, "Allow"], "allow"), (["exempt"], "exempt")]),
     "numa": ("numa", [([None, "Auto"], "auto"), (["off"], "off")]),
     "cpu_shares": ("cpu_shares", [([None, 100], 100), ([50], 50)]),
+    "freeze_backups": ("freeze_backups", [([None, True], True), ([False], False)]),
+    "freeze_sites": ("freeze_sites", [([True], True), ([False], False)]),
     "clock": ("clock", [([None], "auto"), (["utc", "UTC"], "utc")]),
     "ready": ("ready", [([None], "started"), (["TCP:22"], "tcp:22")]),
     "network_rate": ("network_bps", [([None, "0"], 0), (["8Mbit", "1M"], 8_000_000)]),

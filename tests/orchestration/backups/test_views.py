@@ -16,6 +16,7 @@ from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.live import bounded_views, point_in_time
 from novacron.vm.live.bounded_views import through_holes
 from novacron.vm.live.saved_clusters import overlaid
+from novacron.vm.qemu.freeze import Freeze
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage import block_nodes
 from novacron.vm.storage.nbd import ZERO, Extent
@@ -236,9 +237,9 @@ async def test_a_view_that_fails_to_begin_resumes_the_guest_before_the_thaw(thic
     a, running_at_thaw = thick, []
 
     @contextlib.asynccontextmanager
-    async def frozen(guest):
+    async def frozen(guest, is_wanted):
         try:
-            yield False
+            yield Freeze()
         finally:
             running_at_thaw.append((await guest.execute("query-status"))["running"])
 

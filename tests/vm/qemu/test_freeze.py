@@ -1,4 +1,4 @@
-"""A guest is thawed however its freeze ends."""
+"""A guest is thawed however its freeze ends, and only the thaw says that it has held."""
 
 import contextlib
 
@@ -8,6 +8,8 @@ import trio
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.qemu import freeze
 from novacron.vm.qemu.freeze import FilesystemFreezer
+from novacron.vm.qemu.guest_agent import GuestAgent
+from tests.vm.qemu.freezing_agent import HOLD_EXPIRED, FreezingAgent
 from tests.waiting import DEADLINE
 
 
@@ -30,23 +32,24 @@ class Agent:
             self.status = {"freeze": "frozen", "thaw": "thawed"}.get(verb, self.status)
         if verb in self.lost or not self.reachable:
             raise VmUnresponsiveError("no answer")
-        return self.status
+        return self.status if verb == "status" else 1
 
 
 async def test_a_cancelled_block_thaws(tmp_path):
     agent = Agent()
     with trio.CancelScope() as scope:
         async with FilesystemFreezer(agent, tmp_path, "web").frozen() as frozen:
-            assert (frozen, agent.status) == (True, "frozen")
+            assert agent.status == "frozen"
             scope.cancel()
             await trio.sleep_forever()
-    assert agent.status == "thawed"
+    assert (frozen.has_held, agent.status) == (False, "thawed")
 
 
 async def test_a_freeze_that_times_out_is_thawed_too(tmp_path):
     agent = Agent(lost={"freeze"})
     async with FilesystemFreezer(agent, tmp_path, "web").frozen() as frozen:
-        assert not frozen
+        pass
+    assert not frozen.has_held
     assert agent.status == "thawed"
 
 
@@ -67,10 +70,12 @@ async def test_a_freeze_in_progress_is_waited_for_instead_of_refusing_a_migratio
     assert found == ["thawed"]
 
 
-async def test_the_operators_own_freeze_stays(tmp_path):
+async def test_the_operators_own_freeze_stays_and_does_not_count(tmp_path):
     agent = Agent("frozen")
     async with FilesystemFreezer(agent, tmp_path, "web").frozen() as frozen:
-        assert frozen
+        pass
+    assert not frozen.has_held
+    assert "another client" in frozen.failure
     assert agent.status == "frozen"
 
 
@@ -97,3 +102,42 @@ async def test_a_failed_thaw_is_retried(tmp_path, monkeypatch, node_restarts):
                 await trio.sleep(0.01)
         nursery.cancel_scope.cancel()
     assert agent.status == "thawed"
+
+
+@pytest.mark.parametrize(
+    ("behaviour", "still_frozen", "failure"),
+    [
+        ({}, 2, ""),
+        ({}, 3, ""),
+        ({"thaw": HOLD_EXPIRED}, 2, "couldn't hold writes: fsfreeze is limited up to 10 seconds)"),
+        ({"thaw": None}, 2, "did not answer the request to thaw"),
+        ({"thaw": True}, 2, "0 of 2 were still frozen"),
+        ({}, 0, "rebooted or was thawed meanwhile (0 of 2"),
+        ({}, 1, "1 of 2 were still frozen"),
+        ({"volumes": 0}, 0, "has none that its agent can freeze"),
+        ({"freeze": "timeout when try to receive Frozen event"}, 2, "receive Frozen event"),
+        ({"freeze": None}, 2, "did not answer the request to freeze"),
+        ({"status": "Command guest-fsfreeze-status has been disabled"}, 0, "has been disabled"),
+    ],
+)
+async def test_the_thaw_decides_whether_a_freeze_has_held(
+    tmp_path, caplog, behaviour, still_frozen, failure
+):
+    freezer = FilesystemFreezer(GuestAgent(tmp_path / "agent", "web"), tmp_path, "web")
+    async with FreezingAgent(**behaviour).listening(tmp_path / "agent") as agent:
+        async with freezer.frozen() as outcome:
+            agent.frozen, held_early = still_frozen, outcome.has_held
+        await freezer.check_thawed()
+    assert (held_early, outcome.has_held, agent.frozen) == (False, not failure, 0)
+    assert failure in outcome.failure
+    assert caplog.messages == outcome.notes()
+    assert len(caplog.messages) == bool(failure)
+
+
+async def test_a_freeze_that_an_earlier_run_left_does_not_count_and_is_thawed(tmp_path):
+    agent = Agent("frozen")
+    (tmp_path / freeze.MARKER).touch()
+    async with FilesystemFreezer(agent, tmp_path, "web").frozen() as outcome:
+        pass
+    assert (outcome.has_held, agent.status) == (False, "thawed")
+    assert "earlier freeze" in outcome.failure

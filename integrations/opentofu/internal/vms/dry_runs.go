@@ -118,6 +118,7 @@ func isOption(name string) bool {
 // aside are the attributes without which the node refuses nothing that it would accept with them.
 var aside = []string{
 	"user_data", "ssh_keys", "tags", "description", "uuid", "ready", "restart", "autostart", "balancing", "numa", "protect",
+	"freeze_backups", "freeze_replicas", "freeze_sites",
 }
 
 // asideIfNew are such attributes too, unless the VM has a former value.

@@ -278,6 +278,7 @@ func policyDefaults(config, state object) object {
 var calm = []string{
 	"pool", "tags", "description", "protect", "restart", "autostart", "after", "ready", "near", "away_from", "where",
 	"network_rate", "balancing", "numa", "cpu_shares", "on_node_loss", "replicate", "on_host_shutdown", "firewall", "timeouts",
+	"freeze_backups", "freeze_replicas", "freeze_sites",
 }
 
 // planRuntime makes unknown what the update may change, and no more: others depend on the addresses.

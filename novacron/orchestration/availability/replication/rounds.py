@@ -16,6 +16,7 @@ from novacron.orchestration.frame.peers import Node, Peers, UnknownRequestError
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import VmPower
+from novacron.orchestration.vms.freezing import freezes_for_replica
 from novacron.orchestration.vms.replica_index import Round
 from novacron.pacing import clock
 from novacron.vm.devices.registry import required_images
@@ -28,8 +29,6 @@ from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
 
 REPLY_TIMEOUT_SECONDS: Final = 5.0
-FREEZE_FROM_INTERVAL_SECONDS: Final = 60
-"""A freeze flushes the guest's caches and blocks its writes: too costly for shorter intervals."""
 
 
 async def send_round(
@@ -70,7 +69,7 @@ async def send_round(
             moment,
             earlier,
             known,
-            freeze=vm.replicate_seconds >= FREEZE_FROM_INTERVAL_SECONDS,
+            freeze=freezes_for_replica(vm),
         )
     elif earlier == moment and len(known) == len(data_disks(vm)):
         reading = contextlib.nullcontext(())
