@@ -12,12 +12,14 @@ from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
 from novacron.pacing import clock
 from novacron.parsing.project_names import SEPARATOR, project_of
 from novacron.units import VmId
+from novacron.vm.pci_layout import PciLayout
 from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
 from novacron.vm.settings import DiskBus, HardwareSettings, NicModel, PolicySettings
 from novacron.vm.versions import (
     EJECTION_SPEC_VERSION,
     FIRST_SPEC_VERSION,
     GROWTH_SPEC_VERSION,
+    GUEST_VIEW_SPEC_VERSION,
     PROJECTS_SPEC_VERSION,
     REBUILD_SPEC_VERSION,
     SPEC_VERSION,
@@ -32,6 +34,9 @@ MAX_ANCESTORS = 16
 MAX_FORMER_NAMES = 8
 MEMORY_SLOTS = 32
 """Each growth of memory takes one. vhost-net maps at most 64 regions. The guest sees the number."""
+NIC_SLOTS = (3, 4, 5, 6, 27, 26, 25, 24, 23, 22)
+"""By the NIC's number. From the fifth on they are the last slots of disks, which every running guest has."""
+MAX_NICS = len(NIC_SLOTS)
 LAYOUT_FIELDS = ("plugged_cpus", "dimms", "ejected_cpus", "ejected_dimms", "dimm_base")
 """The fields of :class:`Hardware` that last only until the guest's next start."""
 
@@ -119,7 +124,7 @@ class Disk(Stored):
 
     id: str = Field(default_factory=new_id)
     name: str
-    """Unique in the VM: root, data, iso, …; also the serial number that the guest sees."""
+    """Unique in the VM: root, data, iso, …; also its serial number, unless it has :attr:`serial`."""
     pool: str = "local"
     file: str
     """Relative to the pool: the active overlay ``machines/ID/root.qcow2``, or ``images/FILE``."""
@@ -149,6 +154,10 @@ class Disk(Stored):
     build: Annotated[str, Since(REBUILD_SPEC_VERSION, "a rebuilt root disk"), OMITTED_IF_EMPTY] = ""
     """What a rebuild has added to the cloud-init instance id. It belongs to the disk, so that an
     earlier root disk that returns is not provisioned again."""
+    serial: Annotated[
+        str, Since(GUEST_VIEW_SPEC_VERSION, "a disk's own serial number"), OMITTED_IF_EMPTY
+    ] = ""
+    """The serial number that it had under another hypervisor."""
 
     def has_limits(self) -> bool:
         return bool(self.limit_iops or self.limit_bytes_per_second)
@@ -180,7 +189,10 @@ class Nic(Stored):
     bridge: str | None = None
     mac: str
     publish: tuple[Publish, ...] = ()
-    slot: int = 3
+    slot: Annotated[
+        int, Since(GUEST_VIEW_SPEC_VERSION, "more than four NICs", when=lambda nic: nic.slot > 6)
+    ] = 3
+    """One of NIC_SLOTS. :attr:`Hardware.pci_layout` may put the NIC elsewhere."""
     host_loopback: Annotated[bool, Since(FIRST_SPEC_VERSION)] = True
     """Whether a guest on the user network reaches the host's loopback, as all once did."""
     network: Annotated[
@@ -210,7 +222,7 @@ class Nic(Stored):
 
     def number(self) -> int:
         """Return the number in the names net0 and eth0, which stays when another NIC is removed."""
-        return self.slot - 3
+        return NIC_SLOTS.index(self.slot) if self.slot in NIC_SLOTS else self.slot - 3
 
 
 class FirewallRule(Stored):
@@ -284,6 +296,10 @@ class Hardware(Stored, HardwareSettings):
     initrd: str | None = None
     disks: tuple[Disk, ...] = ()
     nics: tuple[Nic, ...] = ()
+    pci_layout: Annotated[
+        PciLayout | None, Since(GUEST_VIEW_SPEC_VERSION, "a kept PCI address"), OMITTED_IF_EMPTY
+    ] = None
+    """The places that the NICs had under another hypervisor."""
     portable_nics: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
     """Whether the NICs offer no feature that depends on the host, as in every guest that this
     release boots. A guest that an earlier one booted may use some, and resumes only with them."""

@@ -25,7 +25,7 @@ from novacron.orchestration.networks.addresses import (
     why_unusable,
 )
 from novacron.orchestration.networks.records import GuestNetwork
-from novacron.vm.devices.pci import NIC_SLOTS
+from novacron.vm.spec import MAX_NICS
 
 
 class NicChecks:
@@ -105,8 +105,8 @@ class NicChecks:
         self, vm: Entry, nic: Entry, nics: list[dict[str, Any]], *, is_new_vm: bool
     ) -> None:
         place = attachment(nic)
-        if len(nics) >= len(NIC_SLOTS):
-            raise ValueError(f"a VM can have at most {len(NIC_SLOTS)} NICs")
+        if len(nics) >= MAX_NICS:
+            raise ValueError(f"a VM can have at most {MAX_NICS} NICs")
         if place in map(attachment, nics):
             raise ValueError(f"{vm.name} already has a NIC on {place}")
         if "bridge" in nic and not is_new_vm:
@@ -114,7 +114,7 @@ class NicChecks:
         kind = "bridge" if "bridge" in nic else "user"
         if place in self._networks:
             kind = self._networks[place].kind
-        name = min({f"net{n}" for n in range(len(NIC_SLOTS))} - {one["name"] for one in nics})
+        name = min({f"net{n}" for n in range(MAX_NICS)} - {one["name"] for one in nics})
         nics.append({**nic, "name": name, "kind": kind})
         if "bridge" in nic and (len(nics) > 1 or "mac" in nic):
             raise ValueError("a NIC on a bridge must be the first, and takes no mac; use a lan")

@@ -29,7 +29,7 @@ from novacron.vm.settings import (
     NicModel,
     PolicySettings,
 )
-from novacron.vm.spec import Publish
+from novacron.vm.spec import MAX_NICS, Publish
 from novacron.vm.storage.images.names import CATALOG_NAME, PROJECT_PREFIX
 from novacron.vm.versions import FIRST_SPEC_VERSION
 
@@ -237,7 +237,7 @@ class CreateVm(NewHardware, _NewSettings):
     )
     nics: tuple[NewNic, ...] = Field(
         (),
-        max_length=4,
+        max_length=MAX_NICS,
         description="NICs on guest networks. Empty: one NIC on `bridge`, or else on the default network, or else on the user network.",
     )
     host_loopback: bool = Field(

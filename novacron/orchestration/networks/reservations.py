@@ -51,7 +51,7 @@ from novacron.parsing.project_names import project_of
 from novacron.record import Record
 from novacron.tasks.queue import Tasks
 from novacron.units import VmId
-from novacron.vm.devices.pci import NIC_SLOTS
+from novacron.vm.devices.pci import free_nic_slot
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.description import MAX_DEFAULT_QUEUES
 from novacron.vm.networks.drivers import USER_NETWORK
@@ -332,11 +332,7 @@ class NicReservations:
         """Validate a request for another NIC, and build it without assigned addresses."""
         name = request.network.lower()
         what = f"cannot connect {vm.name} to network {name}"
-        slot = next((one for one in NIC_SLOTS if all(nic.slot != one for nic in vm.nics)), None)
-        if slot is None:
-            raise VmConflictError(
-                what, why=f"a VM can have at most {len(NIC_SLOTS)} NICs", remedy="use fewer NICs"
-            )
+        slot = free_nic_slot(vm, what)
         if any((nic.network or nic.kind) == name and nic.kind != "bridge" for nic in vm.nics):
             raise VmConflictError(
                 what, why="the VM already has a NIC in that network", remedy="use each network once"

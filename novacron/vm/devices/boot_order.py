@@ -20,7 +20,7 @@ def boot_arguments(hardware: Hardware, device: Disk | Nic) -> dict[str, int]:
     shadowed = isinstance(device, Nic) and any(disk.name == name for disk in hardware.disks)
     if name in order and not shadowed:
         return {"bootindex": 1 + order.index(name)}
-    if device.slot == BOOT_DISK_SLOT:
+    if isinstance(device, Disk) and device.slot == BOOT_DISK_SLOT:
         return {"bootindex": len(order) + 1}
     cdroms = [disk.id for disk in hardware.disks if disk.kind == "cdrom"]
     return {"bootindex": len(order) + 2 + cdroms.index(device.id)} if device.id in cdroms else {}

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from novacron.vm.devices.device import Device, LaunchContext
 from novacron.vm.devices.pci import (
     DISPLAY_SLOT,
-    EXPRESS_DISPLAY_SLOT,
     USB_SLOT,
     address,
     express_address,
+    express_slots_of,
 )
 from novacron.vm.qemu.command_line import SCREEN, Option
 from novacron.vm.spec import Vm
@@ -22,12 +22,12 @@ class VncDisplay(Device):
 
     def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         # Behind a bridge, the legacy VGA ports would depend on the firmware's forwarding.
-        place = (
-            express_address(EXPRESS_DISPLAY_SLOT) if vm.chipset == "q35" else address(DISPLAY_SLOT)
-        )
+        place = address(vm, DISPLAY_SLOT)
+        if vm.chipset == "q35":
+            place = express_address(express_slots_of(vm).display)
         return [
             ("device", f"VGA,{place}"),
             ("vnc", f"unix:{SCREEN}"),
-            ("device", f"usb-ehci,id=usb0,{address(USB_SLOT)}"),
+            ("device", f"usb-ehci,id=usb0,{address(vm, USB_SLOT)}"),
             ("device", "usb-tablet,bus=usb0.0"),
         ]

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from abc import abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
+from novacron.vm.devices import pci
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_pattern
 from novacron.vm.qemu import io_threads
 from novacron.vm.qemu.command_line import Option, encode_compact_json, encode_qemu_key_values
@@ -18,6 +20,25 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 MAX_SERIAL_CHARACTERS = 20
+MAX_SCSI_SERIAL_CHARACTERS = 36
+SERIAL_PATTERN = rf"[A-Za-z0-9_.+:@#= -]{{1,{MAX_SCSI_SERIAL_CHARACTERS}}}"
+BACKUP_SERIAL = "novacron_backup"
+"""Of a backup's disk while it is attached. No disk can have it, as a name or otherwise."""
+
+
+def serial_of(disk: Disk) -> str:
+    """Return the serial number that the guest sees."""
+    if disk.serial and disk.bus == "scsi":
+        return disk.serial
+    return (disk.serial or disk.name)[:MAX_SERIAL_CHARACTERS]
+
+
+def keepable_serial(serial: str, others: Iterable[Disk] = ()) -> str:
+    """Return ``Disk.serial`` for a disk that had *serial*; empty if it cannot have that beside *others*."""
+    serial = serial[:MAX_SCSI_SERIAL_CHARACTERS]
+    taken = {BACKUP_SERIAL, *(serial_of(disk)[:MAX_SERIAL_CHARACTERS] for disk in others)}
+    is_valid = re.fullmatch(SERIAL_PATTERN, serial) and serial.strip()
+    return serial if is_valid and serial[:MAX_SERIAL_CHARACTERS] not in taken else ""
 
 
 class Drive(Device):
@@ -37,12 +58,14 @@ class Drive(Device):
         """The device that the guest releases in a hot unplug."""
         return self.device_id
 
-    def qemu_controller_arguments(self) -> dict[str, Any] | None:
+    def qemu_controller_arguments(self, hardware: Hardware) -> dict[str, Any] | None:
         """Return the arguments of a device that must be added before the drive, if any."""
         return None
 
     def validate_spec(self) -> None:
         check_pattern("disk name", self.disk.name, r"[A-Za-z0-9][A-Za-z0-9-]{0,30}")
+        if self.disk.serial:
+            check_pattern("serial number", self.disk.serial, SERIAL_PATTERN)
 
     def why_not_removable(self) -> str:
         """Return why the drive cannot be removed from the VM, or an empty string."""
@@ -74,7 +97,7 @@ class Drive(Device):
         if io_threads.has_one(vm, self.disk, context.pools, context.qemu_version):
             device["iothread"] = io_threads.object_id(self.disk)
             frontend.append(("object", f"iothread,id={device['iothread']}"))
-        devices = self.qemu_controller_arguments(), device
+        devices = self.qemu_controller_arguments(vm), device
         frontend += [("device", encode(one)) for one in devices if one]
         node = self.qemu_blockdev_arguments(vm, context.pools, context.disk_io)
         if node is not None:
@@ -101,7 +124,7 @@ class Drive(Device):
 
 
 class VirtioDrive(Drive):
-    """A drive in a PCI slot of its own. The guest sees its name as the serial number."""
+    """A drive in a PCI slot of its own."""
 
     def occupied_pci_slots(self) -> Sequence[int]:
         return [self.disk.slot]
@@ -110,8 +133,7 @@ class VirtioDrive(Drive):
         return {
             "driver": "virtio-blk-pci",
             "id": self.device_id,
-            "bus": "pci.0",
-            "addr": f"{self.disk.slot:#x}",
+            **pci.address_arguments(hardware, self.disk.slot),
             "drive": self.node_name,
-            "serial": self.disk.name[:MAX_SERIAL_CHARACTERS],
+            "serial": serial_of(self.disk),
         }

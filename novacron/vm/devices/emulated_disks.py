@@ -5,9 +5,10 @@ from __future__ import annotations
 import hashlib
 from typing import Any, ClassVar
 
+from novacron.vm.devices import pci
 from novacron.vm.devices.boot_order import boot_arguments
 from novacron.vm.devices.disk import WritableDisk
-from novacron.vm.devices.drive import MAX_SERIAL_CHARACTERS
+from novacron.vm.devices.drive import serial_of
 from novacron.vm.spec import Hardware
 
 
@@ -19,8 +20,8 @@ class EmulatedDisk(WritableDisk):
     def pci_device_id(self) -> str:
         return f"controller-{self.disk.name}"
 
-    def qemu_controller_arguments(self) -> dict[str, Any]:
-        address = {"bus": "pci.0", "addr": f"{self.disk.slot:#x}"}
+    def qemu_controller_arguments(self, hardware: Hardware) -> dict[str, Any]:
+        address = pci.address_arguments(hardware, self.disk.slot)
         return {"driver": self.controller, "id": self.pci_device_id, **address}
 
     def qemu_device_arguments(self, hardware: Hardware) -> dict[str, Any]:
@@ -29,7 +30,7 @@ class EmulatedDisk(WritableDisk):
             "id": self.device_id,
             "bus": f"{self.pci_device_id}.0",
             "drive": self.node_name,
-            "serial": self.disk.name[:MAX_SERIAL_CHARACTERS],
+            "serial": serial_of(self.disk),
             **boot_arguments(hardware, self.disk),
         }
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
 from novacron.vm.devices import pci
@@ -12,7 +12,7 @@ from novacron.vm.errors import VmInvalidError
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.qemu.command_line import Option
 from novacron.vm.settings import NIC_RINGS
-from novacron.vm.spec import Hardware, Nic, Vm
+from novacron.vm.spec import NIC_SLOTS, Hardware, Nic, Vm
 
 QUEUES = range(1, 9)
 """In a NIC's own record, as every release takes them. ``Hardware.nic_queues`` overrides that."""
@@ -33,8 +33,10 @@ class NicDevice(Device):
     frontend: ClassVar[str]
     multiqueue: ClassVar[bool] = False
 
-    def __init__(self, nic: Nic, wanted_queues: int = 0) -> None:
+    def __init__(self, nic: Nic, hardware: Hardware) -> None:
         self.nic = nic
+        self._hardware = hardware
+        wanted_queues = min(hardware.nic_queues, hardware.boot_cpus)
         self.takes_queues = self.multiqueue and nic.kind != "user"
         self.queues = wanted_queues if wanted_queues and self.takes_queues else nic.queues
         self.driver = driver_of(nic.model_copy(update={"queues": self.queues}))
@@ -49,7 +51,7 @@ class NicDevice(Device):
             check_pattern("bridge name", nic.bridge or "", r"[^\s/]{1,15}")
         for port in nic.publish:
             check_pattern("host address", port.host_address, r"[0-9A-Fa-f.:]*")
-        pci.check_slot(f"the NIC {nic.mac}", nic.slot, pci.NIC_SLOTS)
+        pci.check_slot(f"the NIC {nic.mac}", nic.slot, NIC_SLOTS)
         if nic.queues not in (QUEUES if self.driver.managed and self.multiqueue else QUEUES[:1]):
             raise VmInvalidError(
                 f"the NIC {nic.mac} cannot have {nic.queues} queues",
@@ -90,9 +92,20 @@ class NicDevice(Device):
             "id": self.device_id,
             "netdev": self.netdev_id,
             "mac": nic.mac,
-            "bus": "pci.0",
-            "addr": f"{nic.slot:#x}",
+            **self._address_arguments(),
         }
+
+    def _address_arguments(self) -> Mapping[str, object]:
+        if (place := pci.kept_place(self._hardware, self.nic)) is None:
+            return pci.address_arguments(self._hardware, self.nic.slot)
+        bus = pci.bus_id(self._hardware.chipset, place.path[:-1])
+        index = {"acpi-index": place.acpi_index} if place.acpi_index else {}
+        return {"bus": bus, "addr": f"{place.path[-1][0]:#x}", **index}
+
+    @property
+    def hot_pluggable(self) -> bool:
+        """False for a kept place on q35's root bus."""
+        return self._address_arguments()["bus"] != "pcie.0"
 
     def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         numbers = map(str, context.descriptors)
@@ -141,7 +154,7 @@ class E1000eNic(NicDevice):
 def nic_of(nic: Nic, hardware: Hardware) -> NicDevice:
     """Return the device object for a NIC that *hardware* has, or is to get."""
     kind = E1000eNic if nic.model == "e1000e" else VirtioNic
-    return kind(nic, min(hardware.nic_queues, hardware.boot_cpus))
+    return kind(nic, hardware)
 
 
 def nics_of(hardware: Hardware) -> list[NicDevice]:

@@ -20,15 +20,15 @@ class OnboardDevices(Device):
     def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         log = f"logfile={CONSOLE_LOG},logappend=on"
         agent_port = f"chardev={AGENT},name=org.qemu.guest_agent.0"
-        balloon = f"id=balloon0,{address(BALLOON_SLOT)},free-page-reporting=on"
+        balloon = f"id=balloon0,{address(vm, BALLOON_SLOT)},free-page-reporting=on"
         return [
             ("chardev", f"socket,id={CONSOLE},path={CONSOLE},server=on,wait=off,{log}"),
             ("device", f"isa-serial,chardev={CONSOLE}"),
-            ("device", f"virtio-serial-pci,id=serial0,{address(SERIAL_SLOT)}"),
+            ("device", f"virtio-serial-pci,id=serial0,{address(vm, SERIAL_SLOT)}"),
             ("chardev", f"socket,id={AGENT},path={AGENT},server=on,wait=off"),
             ("device", f"virtserialport,bus=serial0.0,nr=1,{agent_port}"),
             ("device", f"virtio-balloon-pci,{balloon}"),
             ("object", "rng-builtin,id=random0"),
-            ("device", f"virtio-rng-pci,rng=random0,{address(RANDOM_SLOT)}"),
+            ("device", f"virtio-rng-pci,rng=random0,{address(vm, RANDOM_SLOT)}"),
             ("device", "pvpanic"),
         ]

@@ -37,12 +37,13 @@ class PciPassthrough(Device):
     def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         devices = []
         if vm.chipset != "q35":
-            bridge_address = pci.address(pci.PASSTHROUGH_BRIDGE_SLOT)
+            bridge_address = pci.address(vm, pci.PASSTHROUGH_BRIDGE_SLOT)
             devices.append(f"pci-bridge,id=hostbus,chassis_nr=1,shpc=off,{bridge_address}")
         for index, device in enumerate(context.pci_devices):
             slot = pci.PASSTHROUGH_SLOTS[index]
             place = f"bus=hostbus,addr={slot:#x}"
             if vm.chipset == "q35":
+                slot = pci.express_slots_of(vm).passthrough[index]
                 port = f"pcie-root-port,id=hostbus{index},chassis={slot},hotplug=off"
                 devices.append(f"{port},{pci.express_address(slot)}")
                 place = f"bus=hostbus{index},addr=0x0"

@@ -9,7 +9,7 @@ from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 
 from novacron.vm.devices import pci
 from novacron.vm.devices.cdrom import Cdrom, with_iso
-from novacron.vm.devices.chipset import Q35
+from novacron.vm.devices.chipset import Q35, KeptBridges
 from novacron.vm.devices.device import (
     CompanionDevice,
     Device,
@@ -28,6 +28,7 @@ from novacron.vm.devices.growth import PluggedResources
 from novacron.vm.devices.identity import GenerationId, GuestUuid
 from novacron.vm.devices.kernel import DirectKernel
 from novacron.vm.devices.nic import nics_of
+from novacron.vm.devices.nic_places import check_layout
 from novacron.vm.devices.onboard import OnboardDevices
 from novacron.vm.devices.passthrough import PciPassthrough
 from novacron.vm.devices.seed import CloudInitSeed
@@ -56,6 +57,8 @@ def devices_of(hardware: Hardware) -> Iterator[Device]:
     """Yield the VM's devices in command-line order. Saved memory depends on it: add types last."""
     if hardware.chipset == "q35":
         yield Q35()
+    if layout := pci.layout_of(hardware):
+        yield KeptBridges(layout)
     is_windows = hardware.os == "windows"
     if hardware.hyperv == "on" or (hardware.hyperv == "auto" and is_windows):
         yield HyperV()
@@ -172,6 +175,7 @@ def validate_devices(hardware: Hardware) -> None:
         raise VmInvalidError(
             "Secure Boot requires UEFI and the chipset q35", remedy="use --uefi and --chipset q35"
         )
+    check_layout(hardware)
     devices = list(devices_of(hardware))
     for device in devices:
         device.validate_spec()

@@ -43,7 +43,7 @@ async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None
 
 async def _add_devices(pools: Pools, guest: Guest, hardware: Hardware, disk: Disk) -> None:
     drive = drive_of(disk)
-    controller = drive.qemu_controller_arguments()
+    controller = drive.qemu_controller_arguments(hardware)
     device = drive.qemu_frontend_arguments(hardware)
     device |= await disk_threads.add_thread(pools, guest, hardware, disk)
     # The guest scans a new controller only once, so it must find the disk there.

@@ -8,7 +8,7 @@ import pytest
 from bench.lab.netns import Lab
 from novacron.orchestration.host import run_state
 from novacron.vm.devices.device import LaunchContext
-from novacron.vm.devices.nic import QUEUES, VirtioNic, check_queues_apply, nic_of
+from novacron.vm.devices.nic import QUEUES, check_queues_apply, nic_of
 from novacron.vm.devices.registry import device_options, validate_devices
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.live import hot_plug, nic_hot_plug
@@ -176,7 +176,7 @@ async def test_a_hot_plugged_nic_equals_one_from_the_command_line(start, switch,
         hot = await start_paused(parts, vm)
         for _ in range(2):
             await nic_hot_plug.plug(parts.hypervisor, hot, vm, nic)
-        assert await hot_plug.is_attached(hot, VirtioNic(nic).device_id)
+        assert await hot_plug.is_attached(hot, nic_of(nic, vm_with(nic)).device_id)
         assert await described(hot) == await described(cold)
         assert (hot.bridged, hot.user_netdev) == (cold.bridged, cold.user_netdev)
         assert (await parts.hypervisor.hardware(vm)).nics == (nic,)
@@ -252,6 +252,6 @@ async def test_unplugging_closes_a_tap_that_an_interrupted_hot_plug_left(
 def test_published_ports_are_the_same_for_qmp_and_the_command_line():
     nic = Nic(mac=MAC, publish=(Publish(host_port=8080, guest_port=80),))
     assert options(nic)[0] == "user,id=net0,hostfwd=tcp:127.0.0.1:8080-:80"
-    assert VirtioNic(nic).qemu_netdev_arguments((), ())["hostfwd"] == [
+    assert nic_of(nic, vm_with(nic)).qemu_netdev_arguments((), ())["hostfwd"] == [
         {"str": "tcp:127.0.0.1:8080-:80"}
     ]
