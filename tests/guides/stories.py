@@ -286,7 +286,9 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         "Back up a VM": [
             _cheapen_key,
             _until("vm exec web -- echo up", "^up"),
-            "novacron vm exec web -- dd if=/bin/busybox of=/dev/vda bs=1M conv=fsync",
+            # The agent needs a file system to freeze. The file gives the first backup its data.
+            "novacron vm exec web -- sh -c 'mke2fs /dev/vda && mkdir -p /mnt && mount /dev/vda /mnt'",
+            "novacron vm exec web -- dd if=/bin/busybox of=/mnt/busybox bs=1M conv=fsync",
         ],
     },
     "backup-schedules.md": {

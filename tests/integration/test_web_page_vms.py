@@ -305,6 +305,8 @@ def change_policies_and_clone(browser: Browser, node: LocalNode) -> None:
     browser.wait_for_text("web loses its start after", DIALOG)
     browser.click("Save anyway")
     browser.wait_for_text("Away from box")
+    act(browser, "Edit freezing", "Save", {"Copies to other sites": False})
+    browser.wait_for_text("Replica On Copies to other sites Off")
     act(browser, "Devices", "Save", {"CPU model": "qemu64 , +pcid"})
     browser.wait_for_text("CPU model qemu64,+pcid")
     vm = node.ask("vms/shop_web")

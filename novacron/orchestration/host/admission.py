@@ -343,6 +343,7 @@ class VmAdmission:
         changes_vm = request.purpose in (Purpose.EDIT, Purpose.RESTORE)
         if changes_vm and (now := self._inventory.find(request.vm.id)) is not None:
             self.releases.check_change(now, request.vm)
+            await self.releases.check_freeze_change(now, request.vm)
 
     async def _check_placement_rules(self, request: _AdmissionRequest) -> None:
         vm = request.vm

@@ -477,6 +477,8 @@ class Hooks:
         self.protections_lost_by: FunctionHook[[RestoredVm], Sequence[str]] = FunctionHook(
             _no_notes
         )
+        # site_protection: the shortest interval of a VM's rounds to other sites; 0 if it has none
+        self.site_round_seconds: FunctionHook[[Vm], float] = FunctionHook(lambda vm: 0.0)
         # site_pairing: whether all paired sites support a spec version; None if unknown
         self.sites_support: FunctionHook[[int], Awaitable[bool | None]] = FunctionHook(
             _has_no_older_site

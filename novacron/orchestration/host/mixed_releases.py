@@ -6,8 +6,15 @@ from collections.abc import Sequence
 
 from novacron.orchestration.host.hooks import Hooks, PeerRelease
 from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.settings import FREEZE_SETTINGS
 from novacron.vm.spec import Vm
-from novacron.vm.versions import FENCE_SPEC_VERSION, SPEC_VERSION, check_receiver, required_version
+from novacron.vm.versions import (
+    FENCE_SPEC_VERSION,
+    SPEC_VERSION,
+    WINDOWS_SPEC_VERSION,
+    check_receiver,
+    required_version,
+)
 
 
 class MixedReleases:
@@ -32,6 +39,24 @@ class MixedReleases:
                 why=exc.why,
                 remedy=f"upgrade {newest.name} first, or {_how_to_give_up(after)}",
             ) from exc
+
+    async def check_freeze_change(self, before: Vm, after: Vm) -> None:
+        """Raise VmConflictError if turning a freeze off would end the VM's rounds to another site.
+
+        Releases up to 290191266 would forget the setting, so they get no round of such a VM.
+        """
+        turns_off = any(getattr(before, one) and not getattr(after, one) for one in FREEZE_SETTINGS)
+        if (
+            turns_off
+            and required_version(_without_snapshots(before)) < WINDOWS_SPEC_VERSION
+            and self._hooks.site_round_seconds(after)
+            and await self._hooks.sites_support(WINDOWS_SPEC_VERSION) is False
+        ):
+            raise VmConflictError(
+                f"cannot turn off freezing for {before.name}, which is copied to another site",
+                why="a paired site runs an older release, which can take no round of such a VM",
+                remedy="upgrade that site first, or end the VM's protection with `novacron site unprotect`",
+            )
 
     def check_migration(self, vm: Vm, node_id: str) -> None:
         """Raise VmConflictError if that node's release would drop the protection of *vm*."""

@@ -14,6 +14,7 @@ from novacron.orchestration.checks.doctor.confinement import check_running_vms
 from novacron.orchestration.checks.doctor.cpu import check_cpus
 from novacron.orchestration.checks.doctor.disk import check_disk
 from novacron.orchestration.checks.doctor.disk_errors import check_disk_errors
+from novacron.orchestration.checks.doctor.freezing import check_freezing
 from novacron.orchestration.checks.doctor.memory import check_memory_reserve
 from novacron.orchestration.checks.doctor.networks import GuestNetworkChecks
 from novacron.orchestration.checks.doctor.paths import path_checks
@@ -106,6 +107,9 @@ class DoctorServices(FeatureServices):
             self._host.admission.capacity, self._host.power.running()
         )
         own["vm-disks"] = partial(check_disk_errors, self._host)
+        own["freezing"] = lambda: check_freezing(
+            self._host.inventory.vms.values(), self._context.hooks.site_round_seconds
+        )
         if self.paths is not None:
             own |= path_checks(self.paths, named_network(self._cluster), self._cluster)
         return {**own, **self._lost_pool_checks(), **self._network_checks()}

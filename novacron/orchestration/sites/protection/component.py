@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.host.hooks import HeldSiteCopy, RestoredVm
     from novacron.orchestration.sites.protection.names import SiteVmNames
     from novacron.orchestration.sites.protection.wiring import ProtectionServices
+    from novacron.vm.spec import Vm
 
 
 class SiteProtection(Feature["ProtectionServices"]):
@@ -37,6 +38,7 @@ class SiteProtection(Feature["ProtectionServices"]):
         orchestration.hooks.site_copies_on.provide(self._copies_on)
         orchestration.hooks.site_vms_named.provide(lambda name: self._vm_names.named(name))
         orchestration.hooks.site_uses_of.provide(self._uses_of)
+        orchestration.hooks.site_round_seconds.provide(self._round_seconds)
         orchestration.hooks.protections_lost_by.provide(self._protections_lost_by)
 
     def build(self) -> ProtectionServices:
@@ -57,7 +59,7 @@ class SiteProtection(Feature["ProtectionServices"]):
         return SiteVmNames(self.context.cluster)
 
     def _copies_on(self, node: str) -> list[HeldSiteCopy]:
-        """Like the two hooks below, it reads only records, so it works while the component is down."""
+        """Like the hooks below, it reads only records, so it works while the component is down."""
         from novacron.orchestration.sites.protection.uses import copies_on
 
         return copies_on(self.context.cluster, node)
@@ -66,6 +68,11 @@ class SiteProtection(Feature["ProtectionServices"]):
         from novacron.orchestration.sites.protection.uses import uses_of_project
 
         return uses_of_project(self.context.cluster, project)
+
+    def _round_seconds(self, vm: Vm) -> float:
+        from novacron.orchestration.sites.protection.uses import round_seconds
+
+        return round_seconds(self.context.cluster, vm)
 
     def _protections_lost_by(self, restore: RestoredVm) -> list[str]:
         from novacron.orchestration.sites.protection.restore_notes import notes_on_restore

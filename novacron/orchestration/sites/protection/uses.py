@@ -6,8 +6,9 @@ from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.frame.records.pairings import PAIRINGS
 from novacron.orchestration.host.hooks import HeldSiteCopy
 from novacron.orchestration.sites.copies.records import COPIES, live_copies
-from novacron.orchestration.sites.protection.records import PROTECTIONS
+from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of
 from novacron.parsing.project_names import project_of
+from novacron.vm.spec import Vm
 
 
 def copies_on(cluster: ClusterRecords, node: str) -> list[HeldSiteCopy]:
@@ -29,3 +30,9 @@ def uses_of_project(cluster: ClusterRecords, project: str) -> dict[str, set[str]
         "grants to sites": {one.name for one in pairings if project in one.grants.projects},
     }
     return {kind: names for kind, names in found.items() if names}
+
+
+def round_seconds(cluster: ClusterRecords, vm: Vm) -> float:
+    """Return the shortest interval at which *vm* is copied to another site, or 0."""
+    applying = protections_of(cluster.view(PROTECTIONS).values(), vm.id, vm.name, vm.tags)
+    return min((one.policy.every_seconds for one in applying.values()), default=0)

@@ -19,6 +19,7 @@ import { spaceText, spaceWarning } from "../parts/space-costs.js";
 import { deleteButton } from "../parts/vm-deletion.js";
 import { cloneVm, editVm, formatPorts, migrateVm, powerButton, shownVm, stateBadge } from "../parts/vm-forms.js";
 import { hasFirewall, networkTab, nicNetwork } from "../parts/vm-network.js";
+import { freezingFacts, hasFreezeSettings } from "../parts/vm-freezing.js";
 import { placementFacts } from "../parts/vm-policies.js";
 import { brokenPromiseWarnings, promisesCard } from "../parts/vm-promises.js";
 import { canRebuild, rebuildVm } from "../parts/vm-rebuild.js";
@@ -89,6 +90,7 @@ const summaryTab = (vm, { usage, copies }) => [
     ),
     card("Fail-over and replication", failoverFacts(vm)),
     card("Start and placement", placementFacts(vm)),
+    hasFreezeSettings(vm) && card("Freezing file systems", freezingFacts(vm)),
     copies.render(vm),
   ),
   usageGraphs("Resource usage", usage, { vm }),
