@@ -29,7 +29,9 @@ from novacron.vm.foreign.uuids import read_uuid
 BUSES = ("virtio", "ide", "sata", "scsi")
 """Virtio disks come first, so that they keep their names in the guest."""
 DEFAULT_BOOT_BUSES = ("ide", "scsi", "virtio", "sata")
-WITH_OPTIONS = r"(ide|sata|scsi|virtio|net|efidisk|tpmstate)\d+|boot|memory|machine|cpu|smbios1"
+WITH_OPTIONS = (
+    r"(ide|sata|scsi|virtio|net|efidisk|tpmstate)\d+|boot|memory|machine|cpu|agent|smbios1"
+)
 ADAPTERS = ("virtio", "e1000", "rtl8139", "vmxnet3", "ne2k", "pcnet", "i825")
 SCSI_CONTROLLERS = {
     **{name: name for name in ("lsi", "lsi53c810", "megasas", "pvscsi")},
@@ -105,9 +107,18 @@ def read_configuration(config: Element) -> ForeignVm:
         boot_order=tuple(_read_boot_order(config, disks, nics)),
         clock=config.choice("localtime", CLOCKS, "auto"),
         uuid=read_uuid(config.one("smbios1/uuid")),
+        freezes=_freezes(config),
         vmgenid=config.peek("vmgenid") != "0" if config.look("vmgenid") else None,
     )
     return scheduling.of_proxmox(vm, config)
+
+
+def _freezes(config: Element) -> bool:
+    """Proxmox has renamed the agent's option. Of several, the newest name counts."""
+    freezes = True
+    for name in ("freeze-fs-on-backup", "freeze-fs"):
+        freezes = config.flag(f"agent/{name}", default=freezes)
+    return freezes
 
 
 def _is_q35(machine: Element) -> bool:
