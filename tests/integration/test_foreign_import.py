@@ -204,5 +204,5 @@ def test_the_page_previews_and_imports(node, cli, disk, tmp_path, browser):
         "DOM.setFileInputFiles", files=chosen, objectId=chooser["result"]["objectId"]
     )
     submit(browser, "Import", {"Networks": "user"})
-    browser.wait_for_text("tag=40 of net0", "#notices")
+    browser.wait_for_text("VLAN 40 of net0", "#notices")
     assert_holds(node, cli, "wiki", disk, "root", "disk1")

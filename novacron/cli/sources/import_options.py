@@ -11,6 +11,7 @@ from novacron.cli.options import flag, option, section
 from novacron.cli.sources.calls import parse_source_text
 from novacron.cli.stored import ArgumentError, parse_duration
 from novacron.cli.vm.arguments import parse_integer, parse_network_name
+from novacron.parsing.network_maps import split_pairs
 
 FOR_FILES = ("network", "disk")
 FOR_SHUTDOWN = ("shutdown_timeout", "power_off")
@@ -35,6 +36,10 @@ def refuse(args: argparse.Namespace, members: Collection[str], case: str, remedy
         raise ArgumentError(
             f"{', '.join(found)} {verb} not apply to {case}", remedy=remedy or f"leave {them} out"
         )
+
+
+def _parse_mappings(text: str) -> list[tuple[str, str | None]]:
+    return [] if text.strip().lower() == "none" else [*map(_parse_mapping, split_pairs(text))]
 
 
 def _parse_mapping(text: str) -> tuple[str, str | None]:
@@ -70,9 +75,9 @@ OPTIONS = section(
     ),
     option(
         "--map-network THERE=NETWORK",
-        "guest network, or none, for a bridge, a port group, a VLAN (vmbr0.40) or a NIC (net0); repeatable",
-        action="append",
-        type=_parse_mapping,
+        "guest network, or none, for a bridge, a port group, a VLAN (vmbr0.40) or a NIC (net0); repeatable, or separated by commas",
+        action="extend",
+        type=_parse_mappings,
         newer=True,
     ),
     option(

@@ -43,6 +43,7 @@ from novacron.vm.foreign.descriptor import read_descriptor
 from novacron.vm.foreign.disks import create_volumes, verify_files
 from novacron.vm.foreign.model import BootDevice, ForeignNic, ForeignVm, import_error
 from novacron.vm.foreign.package import find_descriptor
+from novacron.vm.foreign.segments import is_part_of_network, segment_name
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu import io_threads
 from novacron.vm.qemu.aio_probe import is_native
@@ -242,6 +243,9 @@ class ForeignImports:
     ) -> Vm:
         request = await self._reservations.with_default_network(CreateVm(name=vm.name))
         default = [nic.network for nic in request.nics]
+        if default and sources and not options.networks and is_part_of_network(sources[0]):
+            default = []  # It would join the VMs of other VLANs and port groups there.
+            omitted.append(f"the network of {_describe_nic(sources[0])}: give one with --network")
         if not default and await self._admission.projects.allows_user_network(vm.name):
             default = [USER_NETWORK]
         networks = options.networks.split(",") if options.networks else default[: len(sources)]
@@ -318,7 +322,7 @@ def _plan_view(
 
 
 def _describe_nic(nic: ForeignNic) -> str:
-    return f"{nic.label} ({(nic.network or nic.adapter)[:80]})"
+    return f"{nic.label} ({(segment_name(nic) or nic.adapter)[:160]})"
 
 
 def _with_boot_order(vm: Vm, source: ForeignVm, omitted: list[str]) -> Vm:

@@ -12,6 +12,7 @@ from novacron.vm.foreign.libvirt import read_domain
 from novacron.vm.foreign.model import BootDevice, ForeignDisk, ForeignVm, import_error
 from novacron.vm.foreign.ovf import read_ovf
 from novacron.vm.foreign.proxmox import parse_configuration, read_configuration
+from novacron.vm.foreign.segments import lost_tagging
 from novacron.vm.foreign.vmx import is_vmx, parse_vmx, read_vmx
 from novacron.vm.foreign.xml_tree import parse_xml
 from novacron.vm.storage.images.formats import MAX_DISK_BYTES
@@ -52,6 +53,8 @@ def parse_descriptor(text: str) -> Element:
 
 def read_elements(root: Element) -> ForeignVm:
     vm = READERS[root.name](root)
+    for line in lost_tagging(vm.nics):
+        root.note(line)
     if not 0 < len(vm.disks) <= len(DISK_SLOTS):
         raise import_error(
             f"the descriptor lists {len(vm.disks)} disks",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from novacron.vm.foreign import disk_serials, meaningless, nic_places, scheduling
+from novacron.vm.foreign import disk_serials, meaningless, nic_places, scheduling, segments
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import (
     AIO_MODES,
@@ -16,12 +16,12 @@ from novacron.vm.foreign.model import (
     ForeignDisk,
     ForeignNic,
     ForeignVm,
+    Tagging,
     address_order,
     file_name_of,
     import_error,
     lost_cpu_model,
     lost_time_zone,
-    parse_vlan,
 )
 from novacron.vm.foreign.uuids import read_uuid
 from novacron.vm.settings import NIC_RINGS
@@ -183,13 +183,38 @@ def _read_nics(domain: Element) -> dict[Element, ForeignNic]:
     nics = {}
     for number, nic in enumerate(sorted(domain.all("devices/interface"), key=_address), 1):
         nic.known_as(meaningless.LIBVIRT_NIC, label := f"NIC {number}")
-        sources = (nic.text(f"source/@{key}") for key in ("network", "bridge", "dev"))
         adapter = nic.text("model/@type").lower() or "rtl8139"
-        network, vlan = next(filter(None, sources), ""), parse_vlan(nic.peek("vlan/tag/@id"))
         ring = nic.choice("driver/@rx_queue_size", {str(one): one for one in NIC_RINGS}, 0)
-        nics[nic] = ForeignNic(label, adapter, nic.text("mac/@address"), network, vlan, ring)
+        nics[nic] = _with_segment(
+            ForeignNic(label, adapter, nic.text("mac/@address"), "", receive_ring=ring), nic
+        )
     buses = nic_places.LibvirtBuses.of_domain(domain)
     return {element: buses.with_place(nic, element) for element, nic in nics.items()}
+
+
+def _with_segment(nic: ForeignNic, interface: Element) -> ForeignNic:
+    # A running domain also names the bridge or device that its network has chosen.
+    names = {key: interface.text(f"source/@{key}") for key in ("network", "bridge", "dev")}
+    kind = next((key for key, name in names.items() if name), "")
+    groups = map(interface.text, ("source/@portgroup", "virtualport/parameters/@profileid"))
+    tagging = read_tagging(interface.one("vlan"))
+    return nic._replace(
+        network=names.get(kind, ""),
+        network_kind=kind,
+        port_group="/".join(filter(None, groups)),
+        vlan=tagging.vlan,
+        trunk=tagging.trunk,
+    )
+
+
+def read_tagging(vlan: Element) -> Tagging:
+    """Read the ``<vlan>`` of an interface, a port group or a network."""
+    tags = {tag: segments.read_vlan(tag.one("@id")) for tag in vlan.all("tag")}
+    modes = {"tagged": True, "untagged": True}
+    native = [id for tag, id in tags.items() if tag.choice("@nativeMode", modes, False)]
+    if not (vlan.flag("@trunk") or len(tags) > 1):
+        return Tagging(next(iter(tags.values()), 0))
+    return Tagging(next(iter(native), 0), segments.trunk_of(map(str, tags.values())))
 
 
 def _read_boot_order(

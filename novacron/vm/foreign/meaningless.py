@@ -113,7 +113,7 @@ LIBVIRT = Meaningless("""
 """)
 LIBVIRT_DISK = Meaningless("""
     # Where the former host kept the disk, and what every disk has.
-    @type source auth alias backingstore=
+    @type source auth alias backingstore
     driver/@{name,discard,detect_zeroes,queues}
     # Which I/O threads it had. That it had one is listed.
     driver/{@iothread,iothreads}
@@ -121,7 +121,8 @@ LIBVIRT_DISK = Meaningless("""
     address
 """)
 LIBVIRT_NIC = Meaningless("""
-    @type={network,bridge,direct,ethernet,user} source target alias link/@state=up
+    @type={network,bridge,direct,ethernet,user} target alias link/@state=up source/@portid source/@mode=bridge
+    virtualport/@type=openvswitch virtualport/parameters/@interfaceid
     # The former host's backend and offloads.
     driver/{@name,@queues,@txmode,@ioeventfd,@event_idx,@iommu,@ats,@packed,host,guest}
     driver/@tx_queue_size=256
@@ -160,7 +161,8 @@ VMX = Meaningless(
     {ide,sata,scsi,nvme}N/{present,virtualdev,saswwid,subnqnuuid} scsiN/sharedbus=none
     {ide,sata,scsi,nvme}N:N/redo= {ide,sata,scsi,nvme}N:N/mode=persistent
     ethernetN/{addresstype,generatedaddressoffset,uptcompatibility,wakeonpcktrcv}
-    ethernetN/{allowguestconnectioncontrol,linkstatepropagation,dvs,connectiontype,vnet}
+    ethernetN/{allowguestconnectioncontrol,linkstatepropagation,connectiontype,vnet}
+    ethernetN/dvs/{switchid,portid,connectionid} ethernetN/opaquenetwork/type ethernetN/externalid
     ethernetN/shares=normal ethernetN/startconnected=true
     """,
 )
@@ -303,6 +305,5 @@ VIRTUALBOX = Meaningless(
 VIRTUALBOX_NIC = Meaningless("""
     # Only the order of slots is kept. The item of the OVF names the network.
     @slot @enabled @speed @cable=true @promiscuousmodepolicy=deny disabledmodes
-    {bridgedinterface,hostonlyinterface,hostonlynetwork,internalnetwork,natnetwork}
     nat/{@localhost-reachable,dns,alias}
 """)

@@ -57,6 +57,11 @@ class NicPlace(Record):
     acpi_index: int = 0
 
 
+class Tagging(Record):
+    vlan: int = 0  # of the untagged frames; 0 if none
+    trunk: str = ""  # the VLANs that the guest tags itself, as ``segments.trunk_of`` writes them
+
+
 class ForeignNic(Record):
     label: str  # in the descriptor, such as net0 or NIC 1
     adapter: str
@@ -66,6 +71,11 @@ class ForeignNic(Record):
     receive_ring: int = 0  # 0 if the descriptor does not say
     place: NicPlace | None = None
     guest_name: str = ""  # what udev calls it in a Linux guest; empty if unknown
+    network_kind: str = ""  # which namespace ``network`` is in, where there are several
+    port_group: str = ""
+    trunk: str = ""  # as in Tagging. It is also among the VM's losses.
+    of_network: Tagging = Tagging()
+    """What the network itself adds. Only a source's host tells."""
 
     @property
     def model(self) -> Literal["virtio", "e1000e"]:

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from novacron.parsing.text import parse_size, unquote
 from novacron.units import MIB
-from novacron.vm.foreign import disk_serials, meaningless, nic_places, scheduling
+from novacron.vm.foreign import disk_serials, meaningless, nic_places, scheduling, segments
 from novacron.vm.foreign.elements import BOOLEANS, Element
 from novacron.vm.foreign.model import (
     AIO_MODES,
@@ -22,7 +22,6 @@ from novacron.vm.foreign.model import (
     file_name_of,
     import_error,
     lost_cpu_model,
-    parse_vlan,
 )
 from novacron.vm.foreign.uuids import read_uuid
 
@@ -174,8 +173,16 @@ def _read_nic(nic: Element) -> ForeignNic:
     named = next((name for name in nic.children if name.startswith(ADAPTERS)), "")
     adapter = named or nic.text() or nic.text("model") or "e1000"
     mac = (named and nic.text(named)) or nic.text("macaddr")
-    vlan = parse_vlan(nic.peek("tag"))
-    return ForeignNic(nic.name, adapter.lower(), mac, nic.text("bridge"), vlan)
+    trunks = nic.words("trunks")
+    return ForeignNic(
+        nic.name,
+        adapter.lower(),
+        mac,
+        nic.text("bridge"),
+        segments.read_vlan(nic.one("tag")),
+        network_kind="bridge",
+        trunk=segments.trunk_of(trunks) if trunks else "",
+    )
 
 
 def _read_boot_order(

@@ -23,6 +23,8 @@ from novacron.vm.foreign.uuids import read_vmware_uuid
 
 BUSES = ("scsi", "sata", "nvme", "ide")
 SETTING = r'([^\s="]+)\s*=\s*+(?:"([^"]*)"\s*|([^"#]*))(?:#.*)?'
+PORT_GROUPS = ("dvs/portgroupId", "opaqueNetwork/id", "pvnID")
+"""A distributed port group, an NSX segment, and a LAN segment of Workstation."""
 HARD_DISKS = ("", "disk", "scsi-harddisk", "ata-harddisk", "plaindisk", "rawdisk")
 
 
@@ -129,6 +131,7 @@ def _read_nics(vmx: Element) -> Iterator[ForeignNic]:
             nic.text("virtualDev").lower() or "vlance",
             (static or generated) if is_static else (generated or static),
             nic.text("networkName") or nic.text("vnet") or nic.text("connectionType"),
+            port_group="/".join(filter(None, map(nic.text, PORT_GROUPS))),
         )
 
 

@@ -21,7 +21,7 @@ from novacron.vm.errors import (
     VmNotFoundError,
     VmUnresponsiveError,
 )
-from novacron.vm.sources import disk_marks, qemu_nbd
+from novacron.vm.sources import disk_marks, host_networks, qemu_nbd
 from novacron.vm.sources.descriptors import blocker_of, read_foreign, with_sizes
 from novacron.vm.sources.images import Locator, measure
 from novacron.vm.sources.libvirt_domains import UUID, VIRSH, Domain, image_of, is_at, volume_script
@@ -169,7 +169,15 @@ class Libvirt:
             for id, xml in zip(some, texts, strict=True):
                 if xml:  # or it has been deleted since
                     vms.append((await trio.to_thread.run_sync(_describe, id, xml, lists))[0])
-        return sorted(vms, key=lambda vm: (vm.name, vm.id))
+        return sorted(await self._with_networks(vms, what), key=lambda vm: (vm.name, vm.id))
+
+    async def _with_networks(self, vms: list[SourceVm], what: str) -> list[SourceVm]:
+        if not (names := host_networks.libvirt_networks(vms)):
+            return vms
+        scripts = [f"{VIRSH} net-dumpxml {command(f'--network={name}')}" for name in names]
+        results = await self._shell.run_each(scripts, what=what, limit_bytes=MAX_LISTING_BYTES)
+        texts = {name: result.text for name, result in zip(names, results, strict=True)}
+        return await trio.to_thread.run_sync(host_networks.with_libvirt_networks, vms, texts)
 
     async def inspect(self, id: str) -> Inspection:
         what = f"cannot inspect VM {self._uuid(id)}"
@@ -177,6 +185,7 @@ class Libvirt:
         if id not in lists.all:
             raise self._not_found(what)
         vm, domain = await trio.to_thread.run_sync(_describe, id, xml, lists)
+        [vm] = await self._with_networks([vm], what)
         if domain is None or vm.foreign is None:
             return Inspection(vm, "", ())
         try:

@@ -20,7 +20,7 @@ from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnresponsiveError
-from novacron.vm.sources import disk_marks, log_marks, proxmox_files, qemu_nbd
+from novacron.vm.sources import disk_marks, host_networks, log_marks, proxmox_files, qemu_nbd
 from novacron.vm.sources.descriptors import read_foreign, with_sizes
 from novacron.vm.sources.errors import SourceError
 from novacron.vm.sources.images import Image, Locator, measure
@@ -147,22 +147,26 @@ class Proxmox:
     async def list_vms(self) -> list[SourceVm]:
         what = "cannot list the source's VMs"
         # The cluster's view lags by some seconds, so this node is asked about its own VMs.
-        guests, (everywhere, here) = await self._guests(
+        guests, (everywhere, here, sdn) = await self._guests(
             "*",
             what,
             "pvesh get /cluster/resources --type vm --output-format json",
             "pvesh get /nodes/localhost/qemu --full 1 --output-format json",
+            host_networks.PROXMOX_SDN,
         )
         states = self._states(everywhere, what) | self._states(here, what)
         vms = [
             await trio.to_thread.run_sync(_describe, guest, states.get(guest.id, "stopped"))
             for guest in guests
         ]
+        vms = host_networks.with_proxmox_vnets(vms, sdn.text)
         return sorted(vms, key=lambda vm: (vm.name, vm.id))
 
     async def inspect(self, id: str) -> Inspection:
         what = f"cannot inspect VM {self._number(id)}"
-        guests, [status] = await self._guests(id, what, f"qm status {id} --verbose")
+        guests, [status, sdn] = await self._guests(
+            id, what, f"qm status {id} --verbose", host_networks.PROXMOX_SDN
+        )
         if not guests:
             raise self._not_found(what)
         guest, config = guests[0], guests[0].config
@@ -172,6 +176,7 @@ class Proxmox:
         told = dict(re.findall(r"(?m)^(qmpstatus|status): (.*)", self._text(status, what)))
         state = _state(told.get("qmpstatus") or told.get("status", ""))
         vm = await trio.to_thread.run_sync(_describe, guest, state)
+        [vm] = host_networks.with_proxmox_vnets([vm], sdn.text)
         if vm.foreign is None:
             return Inspection(vm, "", ())
         labels, firmware = [disk.label for disk in vm.foreign.disks], config.firmware_drives()

@@ -49,7 +49,7 @@ def test_the_import_is_what_was_planned_and_its_losses_come_first(
 ) -> None:
     import_ends(rest, outcome(warnings=["root can still start it"]))
     status, out, _ = command(
-        "vm import old:shop --live --map-network 'VM Net=1 = LAN' --map-network net1=None --limit 8Mbit"
+        "vm import old:shop --live --map-network 'VM Net=1 = LAN' --map-network 'net1=None, Pay, roll=dmz' --limit 8Mbit"
     )
     request = {
         "vms": ["shop"],
@@ -60,6 +60,7 @@ def test_the_import_is_what_was_planned_and_its_losses_come_first(
         "network_map": [
             {"source": "VM Net=1", "network": "lan"},
             {"source": "net1", "network": None},
+            {"source": "Pay, roll", "network": "dmz"},
         ],
     }
     assert (status, rest.posted) == (0, [(PLAN, request), (IMPORTS, request)])

@@ -256,7 +256,15 @@ def map_blocks(option, descriptor):
     return "".join(lines)
 
 
+def list_port_groups(*words):
+    assert " ".join(words) == "--formatter=csv network vswitch standard portgroup list"
+    groups = {"Management Network": 0, "VM Network": 0, "Payroll": 40, "All VLANs": 4095}
+    rows = (f"0,{name},{vlan},vSwitch0,\n" for name, vlan in groups.items())
+    return "".join(("ActiveClients,Name,VLANID,VirtualSwitch,\n", *rows))
+
+
 COMMANDS = {
+    "esxcli": list_port_groups,
     "vim-cmd": lambda order, *arguments: ORDERS[order](*arguments),
     "vmkfstools": map_blocks,
     "vmware": lambda _: "VMware ESXi 8.0.3 build-24022510\n",

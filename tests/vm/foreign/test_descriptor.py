@@ -40,8 +40,8 @@ def labels(devices):
                 "snapshots and pending changes",
                 "the notes",
                 "CD-ROM drive ide2",
+                "VLAN 40 of net0: its network here sets the VLAN",
                 "setting cipassword",
-                "tag=40 of net0",
             ],
         ),
     ],
@@ -189,7 +189,7 @@ def test_windows_may_lack_the_virtio_block_driver_beside_that_of_virtio_scsi():
             "uefi secure_boot tpm windows local",
             "vda, vdc, vdb",
             "vda, NIC 2, vdc",
-            [*UEFI_AND_TPM, "CPU model", "CD-ROM", "Asia/Tokyo", "iotune", "vlan", "sound"],
+            [*UEFI_AND_TPM, "CPU model", "CD-ROM", "Asia/Tokyo", "VLAN 40", "iotune", "sound"],
         ),
         (
             "proxmox.conf",
@@ -198,7 +198,16 @@ def test_windows_may_lack_the_virtio_block_driver_beside_that_of_virtio_scsi():
             "virtio0, net1, scsi10",
             [
                 *UEFI_AND_TPM,
-                *["snapshots", "notes", "CPU", "CD-ROM", "tag=40", "onboot", "backup=0"],
+                *[
+                    "snapshots",
+                    "notes",
+                    "CPU",
+                    "CD-ROM",
+                    "VLAN 40",
+                    "firewall",
+                    "onboot",
+                    "backup=0",
+                ],
             ],
         ),
         (
@@ -338,5 +347,5 @@ def test_a_nic_names_its_vlan():
         0,
         40,
     ]
-    vm = read_descriptor("sata0: a:b\nnet0: virtio,bridge=vmbr0,tag=7\nnet1: virtio,tag=x")
+    vm = read_descriptor("sata0: a:b\nnet0: virtio,bridge=vmbr0,tag=7\nnet1: virtio")
     assert [nic.vlan for nic in vm.nics] == [7, 0]

@@ -6,7 +6,6 @@ Whatever this misses is found only after the VM has stopped at the source.
 from __future__ import annotations
 
 import contextlib
-import shlex
 from collections import ChainMap, Counter
 from collections.abc import Iterator, MutableMapping, Sequence
 from dataclasses import dataclass, field
@@ -19,7 +18,11 @@ from novacron.orchestration.imports.foreign_imports import ForeignImports
 from novacron.orchestration.imports.requests import ImportOptions
 from novacron.orchestration.imports.sources import firmware
 from novacron.orchestration.imports.sources.losses import kept_tags, real_losses
-from novacron.orchestration.imports.sources.networks import choose_networks, network_of
+from novacron.orchestration.imports.sources.networks import (
+    choose_networks,
+    mapping_option,
+    network_of,
+)
 from novacron.orchestration.imports.sources.originals import Originals
 from novacron.orchestration.imports.sources.records import Import, Source, origin_of
 from novacron.orchestration.imports.sources.requests import ImportFromSource
@@ -31,7 +34,7 @@ from novacron.orchestration.vms.live_copies.overlays import check_pools
 from novacron.parsing.project_names import DEFAULT_PROJECT, in_project, project_of, with_suffix
 from novacron.parsing.text import format_size
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
-from novacron.vm.foreign.model import ForeignVm
+from novacron.vm.foreign.model import ForeignNic, ForeignVm
 from novacron.vm.sources.driver import Driver
 from novacron.vm.sources.errors import SourceLoginError, SourceUnreachableError
 from novacron.vm.sources.model import Firmware, Inspection, SourceDisk, SourceVm
@@ -53,6 +56,10 @@ class Plan:
     earlier: Import | None = None
     foreign: ForeignVm | None = None
     """With only the NICs that are kept."""
+    networks: dict[ForeignNic, str] = field(default_factory=dict)
+    """The guest networks of those NICs."""
+    segments: list[str] = field(default_factory=list)
+    """What a mapping calls the network of each NIC of the original."""
     vm: Vm | None = None
     variables: ImportedVariables | None = None
     """Those of :attr:`firmware_state`, unless they are lost."""
@@ -154,13 +161,13 @@ class Planner:
         if request.trial and not name and whole.name:
             name = with_suffix(in_project(project, whole.name), "trial")
         nics = () if request.trial else whole.nics
-        existing = self._cluster.view(NETWORKS)
-        networks, unmapped = choose_networks(nics, request.network_map, project, existing)
+        vlans = {name: one.vlan or 0 for name, one in self._cluster.view(NETWORKS).items()}
+        networks, unmapped = choose_networks(nics, request.network_map, project, vlans)
+        plan.networks = networks
         for lacking in dict.fromkeys(map(network_of, unmapped)):
-            mapping = shlex.quote(f"{lacking}=NETWORK")
             plan.refuse(
                 f"no network is given for {lacking}",
-                f"add --map-network {mapping}, with `user` or one from `novacron network list`, or `none` to omit the NIC",
+                f"add {mapping_option(lacking)}, with `user` or one from `novacron network list`, or `none` to omit the NIC",
             )
         # Not validated again: too many NICs get their own error.
         options = ImportOptions(

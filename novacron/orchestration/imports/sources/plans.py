@@ -10,7 +10,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.imports.foreign_imports import describe_plan
-from novacron.orchestration.imports.sources.networks import mapping_of, network_of
+from novacron.orchestration.imports.sources.networks import Segments, mapping_of
 from novacron.orchestration.imports.sources.originals import Originals
 from novacron.orchestration.imports.sources.planner import Plan, Planner
 from novacron.orchestration.imports.sources.registry import SourceRegistry
@@ -68,6 +68,7 @@ class Plans:
             ImportFromSource(source=source.name, tag="all", live=True),
         )
         await self._planner.build(plans, request)
+        _keep_segments_apart(plans, [plan.original for plan in plans], request)
         await self._planner.admit(plans, request, together=False)
         return {"source": source.name, "vms": [self._listed(plan) for plan in plans]}
 
@@ -82,7 +83,7 @@ class Plans:
             "cpus": foreign.cpus if foreign else 0,
             "memory_bytes": foreign.memory_bytes if foreign else 0,
             "disk_bytes": original.disk_bytes,
-            "networks": _networks(original),
+            "networks": plan.segments,
             "not_carried_over": plan.losses,
             "needs": [] if self.imported_as(plan) else describe_needs(plan),
             "imported_as": self.imported_as(plan),
@@ -108,10 +109,12 @@ class Plans:
                 elif request.tag and self.imported_as(plan):
                     plan.needs.clear()
 
-            chosen = choose(await driver.list_vms(), request)
+            listed = await driver.list_vms()
+            chosen = choose(listed, request)
             await _for_each(chosen, examine)
         ordered = [plans[vm.id] for vm in chosen]
         await self._planner.build(ordered, request)
+        _keep_segments_apart(ordered, listed, request)
         await self._planner.admit(ordered, request)
         nics = [nic for vm in chosen if vm.foreign for nic in vm.foreign.nics]
         used = [mapping_of(nic, request.network_map) for nic in nics]
@@ -143,7 +146,7 @@ class Plans:
             "id": plan.original.id,
             "name": plan.original.name,
             "state": plan.original.state,
-            "networks": _networks(plan.original),
+            "networks": plan.segments,
             "plan": shown,
             "needs": describe_needs(plan),
             "warnings": plan.warnings,
@@ -222,8 +225,16 @@ def _has_firmware_state(plan: Plan) -> bool:
     return foreign is not None and any(line in foreign.omitted for line in LOST_STATE.values())
 
 
-def _networks(vm: SourceVm) -> list[str]:
-    return [network_of(nic) for nic in vm.foreign.nics] if vm.foreign else []
+def _keep_segments_apart(
+    plans: Sequence[Plan], listed: Sequence[SourceVm], request: ImportFromSource
+) -> None:
+    """Name the networks of each plan, and refuse those that would join another unasked."""
+    segments, by_id = Segments(listed), {plan.original.id: plan for plan in plans}
+    for plan in plans:
+        plan.segments = segments.names_of(plan.original)
+    wave = [(plan.original, plan.networks) for plan in plans]
+    for vm, blocker in segments.unasked_joins(wave, request.network_map):
+        by_id[vm.id].refuse(blocker.why, blocker.remedy)
 
 
 async def _for_each(items: Sequence[T], ask: Callable[[T], Awaitable[None]]) -> None:

@@ -83,7 +83,7 @@ class NetworkMapping(Request):
     """Where the NICs of a source's network go."""
 
     source: SourceText = Field(
-        description="A bridge, network or port group at the source; `vmbr0.40` for its VLAN 40; or one NIC by its name there, such as `net0` or `NIC 1`."
+        description="A bridge, network or port group at the source; `vmbr0.40` for its VLAN 40; any of the `networks` that the source lists; or one NIC by its name there, such as `net0` or `NIC 1`."
     )
     network: FullName | None = Field(
         None, description="A guest network, or `user` for the user network. Null: omit those NICs."

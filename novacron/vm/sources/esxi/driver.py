@@ -23,6 +23,7 @@ from novacron.vm.sources.descriptors import read_foreign, with_sizes
 from novacron.vm.sources.esxi import files, serving, vim_cmd
 from novacron.vm.sources.esxi.files import Flat, Locator, Vmx, disk_blocker
 from novacron.vm.sources.esxi.vim_cmd import Summary
+from novacron.vm.sources.host_networks import ESXI_PORT_GROUPS, with_esxi_port_groups
 from novacron.vm.sources.model import (
     MAX_DESCRIPTOR_BYTES,
     MAX_VMS,
@@ -143,13 +144,21 @@ class Esxi:
             for vm in await self._vms(ids[first : first + VMS_PER_CALL], what):
                 inspection = await self._inspect(vm, startups.get(vm.id, Startup()), what)
                 vms.append(inspection.vm)
-        return sorted(vms, key=lambda vm: (vm.name, vm.id))
+        return sorted(await self._with_vlans(vms, what), key=lambda vm: (vm.name, vm.id))
+
+    async def _with_vlans(self, vms: list[SourceVm], what: str) -> list[SourceVm]:
+        if not any(nic.network for vm in vms if vm.foreign for nic in vm.foreign.nics):
+            return vms
+        [groups] = await self._each([ESXI_PORT_GROUPS], what)
+        return with_esxi_port_groups(vms, groups.text)
 
     async def inspect(self, id: str) -> Inspection:
         what = f"cannot inspect VM {self._number(id)}"
         if not (vms := await self._vms([id], what)):
             raise self._not_found(what)
-        return await self._inspect(vms[0], await self._startup(id, what), what)
+        inspection = await self._inspect(vms[0], await self._startup(id, what), what)
+        [vm] = await self._with_vlans([inspection.vm], what)
+        return inspection._replace(vm=vm)
 
     async def _inspect(self, found: _Vm, startup: Startup, what: str) -> Inspection:
         vm = await trio.to_thread.run_sync(_describe, found, startup)

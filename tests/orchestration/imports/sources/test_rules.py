@@ -36,7 +36,9 @@ LIBVIRT = """<domain><name>wiki</name><memory>65536</memory><devices>
 )
 def test_a_nic_gets_only_a_network_that_is_meant_for_it(mapped, existing, chosen, unmapped):
     mappings = [NetworkMapping(source=source, network=to) for source, to in mapped.items()]
-    found, left = choose_networks(read_descriptor(PROXMOX).nics, mappings, "team", existing)
+    found, left = choose_networks(
+        read_descriptor(PROXMOX).nics, mappings, "team", dict.fromkeys(existing, 0)
+    )
     assert {nic.label: network for nic, network in found.items()} == chosen
     assert [nic.label for nic in left] == unmapped
 

@@ -19,10 +19,11 @@ const OMITTED = "-";
 
 const subject = (vms) => (vms.length === 1 ? vms[0].name : count(vms.length, "VM"));
 
-/** Render a choice for each of the source's `networks`. One of the same name is preselected; nothing else is guessed. */
+/** Render a choice for each of the source's `networks`. One of the same name is preselected unless two would share it; nothing else is guessed. */
 function networkFields(networks, choices) {
   const offered = [["", "Choose a network"], ...choices, [OMITTED, "None: omit these NICs"]];
-  const namesake = (name) => choices.find(([value]) => value !== "user" && shortName(value) === name.toLowerCase())?.[0];
+  const isUnique = (name) => !/^(net|ethernet)\d+$/.test(name) && networks.filter((one) => one.toLowerCase() === name.toLowerCase()).length === 1;
+  const namesake = (name) => choices.find(([value]) => value !== "user" && isUnique(name) && shortName(value) === name.toLowerCase())?.[0];
   const fields = networks.map((name, n) => select(`Network for ${name}`, `network${n}`, offered, namesake(name) ?? "", { required: true }));
   return fields.length > 0 && h("fieldset", {}, h("legend", { class: "unseen" }, "Networks"), fields);
 }
