@@ -12,6 +12,7 @@ class ImportedDisk(TypedDict):
     files: Annotated[list[str], "The files to upload for it; none for a blank disk."]
     size_bytes: NotRequired[Annotated[int, "As the descriptor declares it; 0 if it does not."]]
     format: NotRequired[Annotated[str, "As the descriptor declares it; empty if it does not."]]
+    serial: NotRequired[Annotated[str, "The serial number that the guest will see."]]
 
 
 class ImportedNic(TypedDict):
@@ -21,6 +22,8 @@ class ImportedNic(TypedDict):
     model: str
     mac: Annotated[str, "The import replaces an address that is in use."]
     source: NotRequired[Annotated[str, "The NIC and its network in the descriptor; empty if new."]]
+    guest_name: NotRequired[Annotated[str, "What udev will call it in a Linux guest."]]
+    former_guest_name: NotRequired[Annotated[str, "What udev calls it now; empty if unknown."]]
 
 
 class ImportPlan(TypedDict):

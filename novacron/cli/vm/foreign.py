@@ -171,8 +171,17 @@ def format_hardware(plan: responses.ImportPlan, *, with_files: bool = True) -> s
         facts[disk["name"]] = f"{disk['bus']}, {size}from {disk['source']}{content}"
     for number, nic in enumerate(plan["nics"]):
         origin = f", from {nic['source']}" if nic.get("source") else ""
-        facts[f"net{number}"] = f"{nic['model']}, {nic['mac']}, in network {nic['network']}{origin}"
+        facts[f"net{number}"] = (
+            f"{nic['model']}, {nic['mac']}, in network {nic['network']}{origin}{_format_name(nic)}"
+        )
     return pairs(facts, 2)
+
+
+def _format_name(nic: responses.ImportedNic) -> str:
+    old, new = nic.get("former_guest_name"), nic.get("guest_name")
+    if not new:
+        return ""
+    return f", still {new}" if old == new else f", {old} becomes {new}" if old else f", as {new}"
 
 
 def format_omissions(result: responses.ImportPlan | responses.TaskNotes) -> str:

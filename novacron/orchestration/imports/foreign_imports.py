@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
+from pydantic import ValidationError
 
 from novacron.files.stored import new_id
 from novacron.orchestration.frame.requests import CreateVm, NewNic
@@ -19,6 +20,7 @@ from novacron.orchestration.host.costs import (
 )
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.mixed_releases import note_on_generation_id
+from novacron.orchestration.imports.guest_view import with_guest_view
 from novacron.orchestration.imports.requests import ImportOptions, PlanImport, SendVm
 from novacron.orchestration.imports.scheduling import with_scheduling_of
 from novacron.orchestration.imports.source_io import Destination, with_source_io
@@ -35,6 +37,8 @@ from novacron.units import MIB
 from novacron.vm.archive.installation import UnpackedVm
 from novacron.vm.archive.members import disk_member_name
 from novacron.vm.devices.boot_order import boot_name
+from novacron.vm.devices.drive import serial_of
+from novacron.vm.devices.nic_names import udev_name
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmError, VmInvalidError
@@ -52,7 +56,7 @@ from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.direct_support import why_not_direct
 from novacron.vm.storage.images.file_streams import FileSource, announced_bytes
 from novacron.vm.storage.volumes import new_name
-from novacron.vm.versions import IDENTITY_SPEC_VERSION, SPEED_SPEC_VERSION
+from novacron.vm.versions import GUEST_VIEW_SPEC_VERSION, IDENTITY_SPEC_VERSION, SPEED_SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -188,7 +192,8 @@ class ForeignImports:
     async def _build_admitted_vm(
         self, source: ForeignVm, options: ImportOptions
     ) -> tuple[Vm, tuple[str, ...]]:
-        vm, omitted = await self.build_vm(source, options, await self.platform())
+        with refusing_invalid_values():
+            vm, omitted = await self.build_vm(source, options, await self.platform())
         await self._admission.admit(vm, Purpose.IMPORT)
         return vm, omitted
 
@@ -207,6 +212,7 @@ class ForeignImports:
         omitted = [
             f"the {one.controller} controller of {one.label}: the disk is on "
             + ("SATA" if disk.bus == "sata" else "virtio, as /dev/vdX")
+            + ", as /dev/sdX" * (one.controller == "nvme" and not source.windows)
             for disk, one in zip(vm.disks, source.disks, strict=True)
             if disk.bus != one.controller
         ]
@@ -219,6 +225,9 @@ class ForeignImports:
         if not platform.is_sure:
             omitted.append(note_on_cpu(vm.name))
         vm = await self._with_nics(vm, source.nics, options, omitted)
+        keeps_view = await self._admission.releases.all_support(GUEST_VIEW_SPEC_VERSION)
+        vm, lost_names = with_guest_view(vm, source, is_supported=keeps_view)
+        omitted += lost_names
         vm = _with_boot_order(vm, source, omitted)
         vm, lost_io = with_source_io(vm, source, await self._destination(options.pool))
         omitted += lost_io
@@ -266,6 +275,20 @@ class ForeignImports:
         return await self._reservations.plan(vm, CreateVm(name=vm.name, nics=tuple(wanted)))
 
 
+@contextlib.contextmanager
+def refusing_invalid_values() -> Iterator[None]:
+    """Turn a request or a spec that a descriptor has made invalid into a VmInvalidError."""
+    try:
+        yield
+    except ValidationError as exc:
+        error = exc.errors(include_url=False)[0]
+        setting = ".".join(map(str, error["loc"])) or "settings"
+        raise import_error(
+            f"a VM here cannot have its {setting}: {error['msg'][:200]}",
+            "change that in the original, or override it with an option such as --name",
+        ) from None
+
+
 async def _read_source(staged: staging.StagedFiles) -> ForeignVm:
     text = await staged.read_text(find_descriptor(staged.names))
     return await trio.to_thread.run_sync(read_descriptor, text)
@@ -280,11 +303,17 @@ def describe_plan(vm: Vm, source: ForeignVm, omitted: Iterable[str]) -> response
             "files": [*one.files],
             "size_bytes": one.size_bytes,
             "format": one.format,
+            "serial": serial_of(disk),
         }
         for disk, one in zip(vm.disks, source.disks, strict=True)
     ]
     origins = [_describe_nic(one) for one in source.nics]
-    return _plan_view(vm, disks, origins, omitted, is_windows=source.windows)
+    plan = _plan_view(vm, disks, origins, omitted, is_windows=source.windows)
+    former_names = [one.guest_name for one in source.nics] + [""] * len(vm.nics)
+    for shown, nic, former_name in zip(plan["nics"], vm.nics, former_names, strict=False):
+        if not source.windows:
+            shown["guest_name"], shown["former_guest_name"] = udev_name(vm, nic), former_name
+    return plan
 
 
 def _plan_view(

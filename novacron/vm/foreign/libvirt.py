@@ -188,8 +188,7 @@ def _read_nics(domain: Element) -> dict[Element, ForeignNic]:
         nics[nic] = _with_segment(
             ForeignNic(label, adapter, nic.text("mac/@address"), "", receive_ring=ring), nic
         )
-    buses = nic_places.LibvirtBuses.of_domain(domain)
-    return {element: buses.with_place(nic, element) for element, nic in nics.items()}
+    return nic_places.of_libvirt(nics, domain)
 
 
 def _with_segment(nic: ForeignNic, interface: Element) -> ForeignNic:

@@ -5,15 +5,17 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterable
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from novacron.record import Record
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.settings import DEFAULT_CPU_SHARES
 
+if TYPE_CHECKING:
+    from novacron.vm.devices.nic_places import FormerPlace
+
 Bus = Literal["virtio", "sata"]
 Clock = Literal["auto", "utc", "local"]
-PciParent = Literal["root", "port", "bridge"]
 DISK_FORMATS = {name: name for name in ("raw", "qcow2", "vmdk", "vdi", "vhdx", "vpc")}
 CACHE_MODES = {"default": ""} | {
     name: name for name in ("none", "directsync", "writeback", "writethrough", "unsafe")
@@ -46,17 +48,6 @@ class ForeignDisk(Record):
         return "virtio" if self.controller in has_driver else "sata"
 
 
-class NicPlace(Record):
-    """The PCI address of a NIC, as the guest of another QEMU sees it."""
-
-    parent: PciParent  # a port is a PCI Express port, and a bridge has conventional slots
-    bus: int
-    slot: int
-    function: int = 0
-    is_multifunction: bool = False
-    acpi_index: int = 0
-
-
 class Tagging(Record):
     vlan: int = 0  # of the untagged frames; 0 if none
     trunk: str = ""  # the VLANs that the guest tags itself, as ``segments.trunk_of`` writes them
@@ -69,13 +60,16 @@ class ForeignNic(Record):
     network: str
     vlan: int = 0  # 0 if untagged. It is also among the VM's losses.
     receive_ring: int = 0  # 0 if the descriptor does not say
-    place: NicPlace | None = None
+    place: FormerPlace | None = None  # None if no VM here could have it, or if it is unknown
     guest_name: str = ""  # what udev calls it in a Linux guest; empty if unknown
     network_kind: str = ""  # which namespace ``network`` is in, where there are several
     port_group: str = ""
     trunk: str = ""  # as in Tagging. It is also among the VM's losses.
     of_network: Tagging = Tagging()
     """What the network itself adds. Only a source's host tells."""
+
+    def __hash__(self) -> int:
+        return hash(self.label)  # A place has no hash.
 
     @property
     def model(self) -> Literal["virtio", "e1000e"]:

@@ -1,24 +1,33 @@
-"""Where the guest of another hypervisor sees a NIC, and so what udev calls it there."""
+"""Reads where the guest of another hypervisor sees a NIC, and so what udev calls it there."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from novacron.record import Record
+from novacron.vm.devices.nic_names import Buses
+from novacron.vm.devices.nic_places import MAX_ACPI_INDEX, FormerPlace, proxmox_place
 from novacron.vm.foreign.elements import Element
-from novacron.vm.foreign.model import ForeignNic, NicPlace, PciParent
+from novacron.vm.foreign.model import ForeignNic
+from novacron.vm.pci_layout import BridgeModel, PciPath
 
 MAX_BUS, MAX_SLOT, MAX_FUNCTION = 255, 31, 7
-MAX_ACPI_INDEX = 16383
-"""udev ignores a higher one."""
-PARENTS: dict[str, PciParent] = {"pcie-root-port": "port", "pcie-switch-downstream-port": "port"}
-"""By libvirt's model of a PCI controller. All others are bridges."""
-PROXMOX_NICS, PROXMOX_NICS_ON_FIRST_BUS, PROXMOX_FIRST_SLOT = 32, 6, 18
+BRIDGES: dict[str, BridgeModel] = {
+    "pci-bridge": "pci-bridge",
+    "pcie-root-port": "pcie-root-port",
+    "pcie-to-pci-bridge": "pcie-pci-bridge",
+    "dmi-to-pci-bridge": "i82801b11-bridge",
+    # Each takes one bus number, like a plain bridge.
+    "pcie-switch-upstream-port": "pci-bridge",
+    "pcie-switch-downstream-port": "pci-bridge",
+}
+"""By libvirt's model. An expander is none: its buses are numbered apart from the others."""
+PROXMOX_NICS, PROXMOX_HOST_DEVICES = 32, 16
 VIRTUALBOX_SLOTS = (3, 8, 9, 10, 16, 17, 18, 19)
 
 
-class Address(Record):
+class _Address(Record):
     """As libvirt writes it: ``bus`` is the index of a controller, which the guest never sees."""
 
     bus: int
@@ -26,125 +35,72 @@ class Address(Record):
     function: int
 
 
-class Controller(Record):
+class _Controller(Record):
     model: str
-    address: Address | None
-    bus_number: int | None = None  # of an expander, which is a root bus of its own
-
-
-def udev_name(place: NicPlace, *, q35: bool) -> str:
-    if place.acpi_index:
-        return f"eno{place.acpi_index}"
-    function = f"f{place.function}" if place.function or place.is_multifunction else ""
-    # A hot-plug slot wins over the path. Of those with one number, only the first counts, and the
-    # root bus of i440fx has all from 3.
-    has_slot = not q35 and (place.bus == 0 or (place.bus == 1 and 0 < place.slot < 3))
-    bus = "" if has_slot else f"p{place.bus}"
-    return f"en{bus}s{place.slot}{function}"
-
-
-def _placed(nic: ForeignNic, place: NicPlace | None, *, q35: bool) -> ForeignNic:
-    return nic._replace(place=place, guest_name=udev_name(place, q35=q35)) if place else nic
+    address: _Address | None
 
 
 def of_proxmox(nic: ForeignNic, config: Element) -> ForeignNic:
-    """The tables are qemu-server's: ``PCI.pm``, and ``pve-q35-4.0.cfg`` for the bridges of q35."""
     number = _number(nic.label[len("net") :].lstrip("0") or "0", PROXMOX_NICS - 1)
     if number is None:
         return nic
     q35 = "q35" in (config.peek("machine/type") or config.peek("machine"))
-    is_first = number < PROXMOX_NICS_ON_FIRST_BUS
-    slot = number + (PROXMOX_FIRST_SLOT if is_first else 1 - PROXMOX_NICS_ON_FIRST_BUS)
-    if q35:
-        # Four root ports and a DMI bridge precede pci.0, and so do the ports of hostpci4 and above.
-        is_express = re.compile(r"(^|,)pcie=(1|on|yes|true)(,|$)").search
-        ports = sum(bool(is_express(config.peek(f"hostpci{one}"))) for one in range(4, 16))
-        bus = (6 if is_first else 7) + (0 if config.peek("ostype") == "win7" else ports)
-    else:
-        # The bridge of virtio-scsi-single has a lower slot than pci.1.
-        bus = 0 if is_first else 1 + (config.peek("scsihw") == "virtio-scsi-single")
-    return _placed(nic, NicPlace("bridge" if bus else "root", bus, slot), q35=q35)
+    is_express = re.compile(r"(^|,)pcie=(1|on|yes|true)(,|$)").search
+    # Windows 7 gets its devices on the root bus.
+    devices = range(0 if config.peek("ostype") == "win7" else PROXMOX_HOST_DEVICES)
+    place = proxmox_place(
+        number,
+        "q35" if q35 else "i440fx",
+        has_display=not re.search(r"(^|type=)(none|serial)", config.peek("vga")),
+        has_scsi_bridge=config.peek("scsihw") == "virtio-scsi-single",
+        express_devices=[one for one in devices if is_express(config.peek(f"hostpci{one}"))],
+    )
+    return _placed(nic, place)
 
 
-class LibvirtBuses:
-    """The PCI buses of a domain, by the indexes of their controllers."""
-
-    def __init__(self, controllers: dict[int, Controller], *, q35: bool) -> None:
-        self._controllers = {index: one for index, one in controllers.items() if index}
-        self._q35 = q35
-        self._numbers = self._number_buses()
-
-    @classmethod
-    def of_domain(cls, domain: Element) -> LibvirtBuses:
-        controllers = {}
-        for one in domain.look("devices/controller"):
-            index = _number(one.peek("@index"), MAX_BUS)
-            if one.peek("@type") == "pci" and index is not None:
-                number = _number(one.peek("target/@busNr"), MAX_BUS)
-                controllers[index] = Controller(one.peek("@model"), _address_of(one), number)
-        return cls(controllers, q35="q35" in domain.peek("os/type/@machine"))
-
-    def _number_buses(self) -> dict[int, int]:
-        """Number them as SeaBIOS and OVMF do: depth first, in the order of slots and functions."""
-        if all(one.address is None for one in self._controllers.values()):
-            # libvirt adds the missing controllers, and places all in the order of their indexes.
-            is_flat = all(one.model == "pcie-root-port" for one in self._controllers.values())
-            return {index: index for index in range(MAX_BUS + 1 if is_flat else 1)}
-        if not all(one.address for one in self._controllers.values()):
-            return {0: 0}
-        ordered = sorted(
-            (one.address, index) for index, one in self._controllers.items() if one.address
-        )
-        numbers: dict[int, int] = {}
-
-        def visit(index: int, number: int) -> int:
-            numbers[index] = last = number
-            for address, child in ordered:
-                if address.bus == index:
-                    if "expander" not in self._controllers[child].model:
-                        last = visit(child, last + 1)
-                    elif own_number := self._controllers[child].bus_number:
-                        # The expander of i440fx has a bridge built in.
-                        visit(child, own_number + (not self._q35))
-            return last
-
-        visit(0, 0)
-        return numbers
-
-    def with_place(self, nic: ForeignNic, interface: Element) -> ForeignNic:
-        index = _number(interface.text("acpi/@index") or "0", MAX_ACPI_INDEX)
-        if index is None:
-            interface.one("acpi/@index").reject()
-        is_multifunction = interface.peek("address/@multifunction") == "on"
-        nic = self.at(nic, _address_of(interface), index or 0, is_multifunction=is_multifunction)
-        return nic._replace(guest_name=f"eno{index}") if index else nic
-
-    def at(
-        self, nic: ForeignNic, address: Address | None, acpi_index: int, *, is_multifunction: bool
-    ) -> ForeignNic:
-        bus = self._numbers.get(address.bus) if address else None
-        if address is None or bus is None or bus > MAX_BUS:
-            return nic
-        implied = "pcie-root-port" if self._q35 and not address.slot else "pci-bridge"
-        model = self._controllers.get(address.bus, Controller(implied, None)).model
-        parent = PARENTS.get(model, "bridge") if address.bus else "root"
-        place = NicPlace(parent, bus, address.slot, address.function, is_multifunction, acpi_index)
-        return _placed(nic, place, q35=self._q35)
-
-
-def of_ovf(nic: ForeignNic, item: Element, system: Element) -> ForeignNic:
-    """oVirt writes libvirt's addresses and controllers, and vSphere the slot number of a .vmx."""
-    if (address := _ovirt_address(item)) is None:
-        return of_vmware(nic, item.peek("Config/slotInfo/pciSlotNumber"))
+def of_libvirt(nics: Mapping[Element, ForeignNic], domain: Element) -> dict[Element, ForeignNic]:
+    """*nics* are by their ``<interface>``. One without an address has no place, and no known name."""
     controllers = {
-        index: Controller(one.peek("SpecParams/model"), _ovirt_address(one))
+        index: _Controller(one.peek("@model"), _address_of(one))
+        for one in domain.look("devices/controller")
+        if one.peek("@type") == "pci" and (index := _number(one.peek("@index"), MAX_BUS))
+    }
+    buses, paths = _read_buses(
+        "q35" if "q35" in domain.peek("os/type/@machine") else "i440fx",
+        controllers,
+        map(_address_of, nics),
+        map(_address_of, domain.look("devices/video")),
+    )
+    placed = {}
+    for element, nic in nics.items():
+        index = _number(element.text("acpi/@index") or "0", MAX_ACPI_INDEX)
+        if index is None:
+            element.one("acpi/@index").reject()
+        path = _path(_address_of(element), paths)
+        is_multifunction = element.peek("address/@multifunction") == "on"
+        nic = _placed(nic, FormerPlace(buses, path, index or 0, is_multifunction))
+        placed[element] = nic._replace(guest_name=f"eno{index}") if index else nic
+    return placed
+
+
+def of_ovf(nics: Mapping[Element, ForeignNic], system: Element) -> dict[Element, ForeignNic]:
+    """oVirt writes libvirt's addresses and controllers, and vSphere the slot number of a .vmx."""
+    addresses = {item: _ovirt_address(item) for item in nics}
+    controllers = {
+        index: _Controller(one.peek("SpecParams/model"), _ovirt_address(one))
         for one in system.look("VirtualHardwareSection/Item")
         if (one.peek("Type"), one.peek("Device")) == ("controller", "pci")
         and (index := _number(one.peek("SpecParams/index"), MAX_BUS))
     }
-    q35 = system.peek("BiosType") != "0" and bool(address.bus or system.look("BiosType"))
-    is_multifunction = "multifunction=on" in item.peek("Address")
-    return LibvirtBuses(controllers, q35=q35).at(nic, address, 0, is_multifunction=is_multifunction)
+    # Releases without a BiosType have only i440fx.
+    chipset = "i440fx" if system.peek("BiosType") in ("", "0") else "q35"
+    buses, paths = _read_buses(chipset, controllers, addresses.values(), [_Address(0, 2, 0)])
+    return {
+        item: _placed(nic, FormerPlace(buses, _path(addresses[item], paths)))
+        if addresses[item]
+        else of_vmware(nic, item.peek("Config/slotInfo/pciSlotNumber"))
+        for item, nic in nics.items()
+    }
 
 
 def of_vmware(nic: ForeignNic, slot_number: str) -> ForeignNic:
@@ -154,12 +110,51 @@ def of_vmware(nic: ForeignNic, slot_number: str) -> ForeignNic:
 
 
 def of_virtualbox(nic: ForeignNic, adapter: Element) -> ForeignNic:
+    """Its root bus has no hot-plug slots, and so gives the same names as that of q35."""
     number = _number(adapter.peek("@slot"), len(VIRTUALBOX_SLOTS) - 1)
     if number is None:
         return nic
-    # It puts a first adapter of this type where VMware has it.
+    # A first adapter of this type is where VMware has it.
     is_swapped = number == 0 and adapter.peek("@type") == "82545em"
-    return nic._replace(guest_name=f"enp0s{17 if is_swapped else VIRTUALBOX_SLOTS[number]}")
+    slot = 17 if is_swapped else VIRTUALBOX_SLOTS[number]
+    return _placed(nic, FormerPlace(Buses("q35"), ((slot, 0),)))
+
+
+def _placed(nic: ForeignNic, place: FormerPlace) -> ForeignNic:
+    return nic._replace(place=place, guest_name=place.name) if place.name else nic
+
+
+def _read_buses(
+    chipset: str,
+    controllers: Mapping[int, _Controller],
+    nics: Iterable[_Address | None],
+    displays: Iterable[_Address | None],
+) -> tuple[Buses, dict[int, PciPath]]:
+    """Return the buses, and the path to each controller whose bus number is certain, by its index."""
+    unplaced = _Controller("pcie-root-port", None)
+    if chipset == "q35" and all(one == unplaced for one in controllers.values()):
+        # libvirt adds the missing ports, and packs all into slots in the order of their indexes.
+        count = max([0, *controllers, *(one.bus for one in nics if one)])
+        controllers = {
+            number + 1: unplaced._replace(address=_Address(0, 2 + number // 8, number % 8))
+            for number in range(count)
+        }
+    paths: dict[int, PciPath] = {0: ()}
+    bridges: dict[PciPath, BridgeModel] = {}
+    if all(one.address for one in controllers.values()):
+        # libvirt demands that a controller has a higher index than its parent.
+        for index, one in sorted(controllers.items()):
+            if one.model in BRIDGES and (path := _path(one.address, paths)):
+                paths[index], bridges[path] = path, BRIDGES[one.model]
+    return Buses(
+        chipset, bridges, sorted(one.slot for one in displays if one and not one.bus)
+    ), paths
+
+
+def _path(address: _Address | None, paths: Mapping[int, PciPath]) -> PciPath:
+    if address is None or address.bus not in paths:
+        return ()
+    return (*paths[address.bus], (address.slot, address.function))
 
 
 def _number(text: str, most: int) -> int | None:
@@ -170,25 +165,23 @@ def _number(text: str, most: int) -> int | None:
     return None
 
 
-def _address(parts: Iterable[str]) -> Address | None:
-    limits = (MAX_BUS, MAX_SLOT, MAX_FUNCTION)
-    bus, slot, function = (
-        _number(one or "0", most) for one, most in zip(parts, limits, strict=True)
-    )
+def _address(parts: Iterable[str]) -> _Address | None:
+    limits = zip(parts, (MAX_BUS, MAX_SLOT, MAX_FUNCTION), strict=True)
+    bus, slot, function = (_number(one or "0", most) for one, most in limits)
     if bus is None or slot is None or function is None:
         return None
     # libvirt takes an address of zeros for one that it is to choose.
-    return Address(bus, slot, function) if bus or slot else None
+    return _Address(bus, slot, function) if bus or slot else None
 
 
-def _address_of(device: Element) -> Address | None:
+def _address_of(device: Element) -> _Address | None:
     if device.peek("address/@type") != "pci":
         return None
-    return _address(device.peek(f"address/@{part}") for part in Address._fields)
+    return _address(device.peek(f"address/@{part}") for part in _Address._fields)
 
 
-def _ovirt_address(item: Element) -> Address | None:
+def _ovirt_address(item: Element) -> _Address | None:
     parts = dict(re.findall(r"(\w{1,20})=(\w+)", item.peek("Address")[:200]))
     if parts.get("type") != "pci":
         return None
-    return _address(parts.get(part, "") for part in Address._fields)
+    return _address(parts.get(part, "") for part in _Address._fields)

@@ -179,9 +179,8 @@ def _read_nics(system: Element, items: list[Element]) -> dict[Element, ForeignNi
         nic = ForeignNic(
             label, ovirt.ADAPTERS.get(subtype, subtype) or "e1000e", mac, item.text("Connection")
         )
-        nic = nic_places.of_ovf(nic, item, system)
         nics[item] = virtualbox.with_adapter(nic, next(adapters, Element("")))
-    return nics
+    return nic_places.of_ovf(nics, system)
 
 
 def _read_boot_order(

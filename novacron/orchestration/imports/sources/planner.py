@@ -14,7 +14,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.frame.cluster_records import ClusterRecords
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
-from novacron.orchestration.imports.foreign_imports import ForeignImports
+from novacron.orchestration.imports.foreign_imports import ForeignImports, refusing_invalid_values
 from novacron.orchestration.imports.requests import ImportOptions
 from novacron.orchestration.imports.sources import firmware
 from novacron.orchestration.imports.sources.losses import kept_tags, real_losses
@@ -23,6 +23,7 @@ from novacron.orchestration.imports.sources.networks import (
     mapping_option,
     network_of,
 )
+from novacron.orchestration.imports.sources.nic_limits import excess_nics
 from novacron.orchestration.imports.sources.originals import Originals
 from novacron.orchestration.imports.sources.records import Import, Source, origin_of
 from novacron.orchestration.imports.sources.requests import ImportFromSource
@@ -147,7 +148,7 @@ class Planner:
         platform = await self._foreign.platform()
         for plan in plans:
             if plan.earlier is None and plan.original.foreign is not None:
-                with plan.noting():
+                with plan.noting(), refusing_invalid_values():
                     await self._build(plan, plan.original.foreign, request, platform)
 
     async def _build(
@@ -169,7 +170,11 @@ class Planner:
                 f"no network is given for {lacking}",
                 f"add {mapping_option(lacking)}, with `user` or one from `novacron network list`, or `none` to omit the NIC",
             )
-        # Not validated again: too many NICs get their own error.
+        for excess in [*excess_nics(networks, unmapped, len(whole.disks))]:
+            plan.refuse(excess.why, excess.remedy)
+            # The plan goes on without them, to find the other needs and the losses too.
+            networks = {nic: one for nic, one in networks.items() if nic not in excess.nics}
+            unmapped = [*unmapped, *excess.nics]
         options = ImportOptions(
             **request.model_dump(include={"pool", "cpus", "memory_bytes", "project"}), name=name
         ).model_copy(update={"networks": ",".join(networks.values())})

@@ -3,7 +3,7 @@
 import { get, isTemporary, NOT_SENT, path, post, sleep } from "./api.js";
 import { h, refresh, update } from "./dom.js";
 import { bytes, duration, rate } from "./format.js";
-import { withCommands } from "./manual.js";
+import { withManualLinks } from "./manual.js";
 import { hasReport, reportSummary } from "./site-reports.js";
 import { actionButton, badge, button, failure, link, note, row, warning } from "./widgets.js";
 
@@ -51,7 +51,7 @@ export async function withTrial(title, request) {
 }
 
 export const bulletBanner = (tone, title, texts) =>
-  texts?.length > 0 && h("div", { class: `banner ${tone}` }, title, h("ul", {}, texts.map((one) => h("li", {}, withCommands(one)))));
+  texts?.length > 0 && h("div", { class: `banner ${tone}` }, title, h("ul", {}, texts.map((one) => h("li", {}, withManualLinks(one)))));
 
 /** Render what an import does not carry over. */
 export const omissions = (result) => bulletBanner("warn", "Not carried over:", result.not_carried_over);

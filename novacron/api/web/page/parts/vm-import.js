@@ -80,6 +80,12 @@ async function prepare(chosen, options, dryRun = false) {
   return { ...found, plan };
 }
 
+function guestName({ former_guest_name: before, guest_name: after }) {
+  if (!after) return "";
+  if (before === after) return `, still ${after}`;
+  return before ? `, ${before} becomes ${after}` : `, as ${after}`;
+}
+
 /** Return the facts about the VM of `plan`; `origin(disk)` says where a disk comes from. */
 export const plannedFacts = (plan, origin) => ({
   Name: plan.name,
@@ -89,7 +95,7 @@ export const plannedFacts = (plan, origin) => ({
   Clock: plan.clock,
   "Boot order": plan.boot_order.join(", "),
   ...Object.fromEntries(plan.disks.map((disk) => [disk.name, `${disk.bus}, ${origin(disk)}`])),
-  ...Object.fromEntries(plan.nics.map((nic, n) => [`net${n}`, `${nic.model}, ${nic.mac}, in network ${nic.network}${nic.source && `, from ${nic.source}`}`])),
+  ...Object.fromEntries(plan.nics.map((nic, n) => [`net${n}`, `${nic.model}, ${nic.mac}, in network ${nic.network}${nic.source && `, from ${nic.source}`}${guestName(nic)}`])),
 });
 
 const describe = (plan) => [facts(plannedFacts(plan, (disk) => disk.files.join(", ") || "blank")), omissions(plan)];
