@@ -172,6 +172,10 @@ class Need(Record):
         demands = self.demands._replace(working=working - tolerated)
         return self._replace(demands=demands, tolerated=tolerated.union(self.tolerated))
 
+    def while_stopped(self) -> Need:
+        """Return the need of the same VM if it is only stored."""
+        return self._replace(amounts=dict.fromkeys(self.amounts, 0), life=None).tolerating()
+
     @property
     def expected_load(self) -> Load:
         """The load that it adds to a host: none if it is stopped, an assumed one if unknown."""

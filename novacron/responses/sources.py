@@ -72,7 +72,7 @@ class SourceVm(TypedDict):
     disk_bytes: int
     networks: Annotated[list[str], "The network of each NIC, as `network_map` names it."]
     not_carried_over: Annotated[list[str], "What an import omits or replaces."]
-    needs: Annotated[list[str], "What must be done or given before a live import to this node."]
+    needs: Annotated[list[str], "What must be done or given before a live import."]
     imported_as: Annotated[str | None, "The VM here that it has become, or is becoming."]
 
 
@@ -86,22 +86,25 @@ class SourceVmList(TypedDict):
 class PlannedSourceVm(TypedDict):
     """What an import would do with one VM of a source."""
 
-    id: Annotated[str, "Its id at the source."]
+    id: Annotated[str, "Its id at the source; empty if its name means no single VM there."]
     name: Annotated[str, "Its name at the source."]
     state: Annotated[str, "Its state at the source. A live import shuts down one that runs."]
+    node: NotRequired[Annotated[str | None, "The node that gets it; null if it is not imported."]]
     networks: Annotated[list[str], "The network of each NIC, as `network_map` names it."]
     plan: Annotated[ImportPlan | None, "The VM here; null if it cannot be described."]
-    needs: Annotated[list[str], "Why the import would be refused, and what to do."]
+    needs: Annotated[list[str], "Why it would be left at the source, and what to do."]
     warnings: Annotated[list[str], "Such as a pool that may be too small."]
-    imported_as: Annotated[str | None, "The VM here that it has become. A tag skips it."]
+    imported_as: Annotated[str | None, "The VM here that it has become. A wave skips it."]
 
 
 class SourceImportPlan(TypedDict):
     """What an import from a source would do, in the order in which it would."""
 
     source: str
-    node: Annotated[str, "The node that gets the VMs."]
-    possible: Annotated[bool, "Whether no VM needs anything."]
+    node: Annotated[str, "The node of the first VM that has one, or else the one that has planned."]
+    possible: Annotated[
+        bool, "Whether no VM needs anything. Otherwise only the others are imported."
+    ]
     vms: list[PlannedSourceVm]
 
 
@@ -111,8 +114,11 @@ class SourceVmOutcome(TypedDict):
     source_vm: Annotated[str, "Its name at the source."]
     name: Annotated[str, "Its name here."]
     id: Annotated[str | None, "Its id here; null if it failed or was skipped."]
+    node: NotRequired[Annotated[str | None, "The node that it was placed on."]]
     state: Literal["running", "stopped", "trial", "failed", "skipped"]
     why: Annotated[str, "Why it failed or was skipped, and what became of the original."]
+    needs: NotRequired[list[str]]
+    """If it has failed its checks, and so was left untouched at the source: why, and what to do."""
     not_carried_over: list[str]
     warnings: list[str]
     expires_at: Annotated[float | None, "When a trial is discarded."]
@@ -123,7 +129,7 @@ class SourceImportResult(TypedDict):
 
     source: str
     vms: list[SourceVmOutcome]
-    failed: Annotated[list[str], "Each failed VM's name, and why."]
+    failed: Annotated[list[str], "The name of each VM that has failed or was left, and why."]
 
 
 class ImportCancellation(TypedDict):

@@ -520,6 +520,7 @@ class TypedResult(TypedDict, total=False):
     site_verify: TaskNotes
     source_cancel: ImportCancellation
     source_import: SourceImportResult
+    source_move: VmResult
     source_take: SourceTakeResult
     trash_purge: TrashPurgeResult
     trash_restore: TrashRestoreResult

@@ -35,8 +35,8 @@ REASONS = {
         """,
         "qcow2_files": "ReplicaStore._map_to_local_pools",
         "qcow2_volumes": """
-            BackupReader._adapt_for_overlays StorageMapping.__init__ check_pools check_replicable
-            target_pools
+            BackupReader._adapt_for_overlays StorageMapping.__init__ check_replicable
+            takes_overlays target_pools
         """,
     },
     # A released field, a warning or a message to another node states the capability.

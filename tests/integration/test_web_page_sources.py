@@ -123,7 +123,7 @@ def test_moving_in_needs_no_terminal(
     browser.click("Select all")
     browser.click("Import 2 VMs")
     submit(browser, "Check", {"Network for br0": "None"})
-    browser.wait_for_text("The VMs arrive in this order on node-a. db", "dialog")
+    browser.wait_for_text("The VMs arrive in this order. db, on node-a", "dialog")
     submit(browser, "Import")
     done(browser, "Import 2 VMs")
     assert [node.ask(f"vms/{name}")["state"] for name in ("db", "app")] == ["running"] * 2

@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 
 _SOURCE: Final = "/sources/{source}"
 _SLOW: Final = "extra_seconds"
-_IMPORT_FIELDS: Final = "name:new project:project pool:pool network_map.network:network"
+_IMPORT_FIELDS: Final = (
+    "name:new project:project pool:pool staging_pool:pool network_map.network:network"
+)
 
 
 class SourceAdministration(Group):
@@ -86,9 +88,10 @@ class SourceAdministration(Group):
     async def import_vms(
         self, caller: Caller, request: requests.ImportFromSource
     ) -> responses.TaskStarted:
-        """Import VMs from a source to this node, in their start order. It is refused unless all
-        pass the plan. The task ends when the VMs run here if `live` or `trial`, and otherwise when
-        their disks are copied."""
+        """Import VMs from a source in their start order, each to the node that suits it best. Those
+        that fail the plan are left, and named in the result's `failed`; it is refused if none
+        passes. The task ends when the VMs run here if `live` or `trial`, and otherwise when their
+        disks are copied."""
         waves = (await self._use(Sources)).waves
         return self._task_response(await waves.begin(request, str(caller)))
 

@@ -15,7 +15,18 @@ from novacron.parsing.network_maps import split_pairs
 
 FOR_FILES = ("network", "disk")
 FOR_SHUTDOWN = ("shutdown_timeout", "power_off")
-FOR_SOURCES = ("live", "trial", "tag", "map_network", "limit", "parallel", "keep", *FOR_SHUTDOWN)
+FOR_SOURCES = (
+    "live",
+    "trial",
+    "tag",
+    "all",
+    "staging_pool",
+    "map_network",
+    "limit",
+    "parallel",
+    "keep",
+    *FOR_SHUTDOWN,
+)
 FOR_NEW_VMS = ("name", "pool", "cpus", "memory")
 """The options by their members in the parsed arguments."""
 
@@ -71,6 +82,12 @@ OPTIONS = section(
         "all VMs with this tag there, in their start order",
         type=parse_source_text,
         action="append",
+        newer=True,
+    ),
+    flag("--all", "all VMs of the source that are not here yet, in their start order", newer=True),
+    option(
+        "--staging-pool POOL",
+        "with a --pool in Ceph: the pool for the disks during their copy (default: local)",
         newer=True,
     ),
     option(

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from novacron.cli.client import NodeClient, ResourceMissingError
+from novacron.cli.output.failure import print_error
 from novacron.cli.output.result import is_quiet, print_note, print_result, print_warning
 from novacron.cli.sources import import_options as options
 from novacron.cli.sources import reports
@@ -60,6 +61,7 @@ def import_from_source(runner: TaskRunner, args: argparse.Namespace) -> int:
     source, vms = _chosen_vms(args)
     _check_options(args, is_wave=len(vms) != 1)
     path, request = f"{source_path(source)}/imports", _request(args, vms)
+    runner.client.node = ""  # It is in the request, as calls on sources are not forwarded.
     runner.progress.show(f"inspecting the VMs at {source}")
     try:
         plan: responses.SourceImportPlan = runner.client.post(
@@ -77,7 +79,7 @@ def import_from_source(runner: TaskRunner, args: argparse.Namespace) -> int:
     if args.dry_run:
         print_result(args, plan, reports.format_plan(plan, args))
         return 0 if plan["possible"] else exits.FAILED
-    if not plan["possible"]:
+    if not plan["possible"] and not any(map(reports.is_ready, plan["vms"])):
         raise reports.refusal(plan)
     if not args.no_wait:
         print_note(args, reports.format_losses(plan))
@@ -95,11 +97,15 @@ def import_from_source(runner: TaskRunner, args: argparse.Namespace) -> int:
             raise
         return started
 
-    return runner.run([start], lambda task: reports.format_outcomes(task, plan))
+    status = runner.run([start], lambda task: reports.format_outcomes(task, plan))
+    if args.no_wait and not plan["possible"]:  # No result will say so.
+        print_error(reports.remainder(plan))
+        return status or exits.FAILED
+    return status
 
 
 def _chosen_vms(args: argparse.Namespace) -> tuple[str, list[str]]:
-    """Return the source, and the VMs that the arguments name; none with ``--tag``."""
+    """Return the source, and the VMs that the arguments name; none with ``--tag`` or ``--all``."""
     try:
         first = locales.decode_argument(args.file)  # The parser leaves that, as it may be a file.
     except ValueError as exc:
@@ -113,14 +119,15 @@ def _chosen_vms(args: argparse.Namespace) -> tuple[str, list[str]]:
             "the VMs of an import must be at one source", remedy=f"write each as {source}:VM"
         )
     vms = [vm for _, _, vm in named if vm]
-    if vms and args.tag:
-        raise ArgumentError(
-            "--tag does not apply to named VMs", remedy=f"write {source} alone, or leave --tag out"
-        )
-    if len(vms) < len(named) and not args.tag:
+    if args.all:
+        options.refuse(args, ["tag"], "--all")
+    if vms:
+        remedy = f"write {source} alone, or leave that out"
+        options.refuse(args, ["tag", "all"], "named VMs", remedy)
+    if len(vms) < len(named) and not (args.tag or args.all):
         raise ArgumentError(
             f"no VM of {source} is chosen",
-            remedy=f"write {source}:VM, or add --tag; `novacron source list {source}` lists its VMs",
+            remedy=f"write {source}:VM, or add --tag or --all; `novacron source list {source}` lists its VMs",
         )
     if len(set(args.tag or ())) > 1:
         raise ArgumentError("--tag takes one tag", remedy="import one tag after another")
@@ -130,12 +137,6 @@ def _chosen_vms(args: argparse.Namespace) -> tuple[str, list[str]]:
 def _check_options(args: argparse.Namespace, *, is_wave: bool) -> None:
     options.refuse(args, ["network"], "a source", "use --map-network THERE=NETWORK")
     options.refuse(args, ["disk"], "a source")
-    if args.at_node:
-        raise ArgumentError(
-            "--node does not apply to a source",
-            why="the VMs arrive on the node that the command connects to",
-            remedy="connect to that node with --address, or migrate the VMs after the copy",
-        )
     if args.trial:
         options.refuse(args, ["live", "limit"], "a trial, which copies nothing")
         options.refuse(args, ["map_network"], "a trial, which has no network")
@@ -156,6 +157,9 @@ def _request(args: argparse.Namespace, vms: list[str]) -> dict[str, object]:
         {
             "vms": vms or None,
             "tag": args.tag[0] if args.tag else None,
+            "all": args.all or None,
+            "node": args.at_node or None,
+            "staging_pool": args.staging_pool,
             "live": args.live,
             "trial": args.trial,
             "name": args.name,

@@ -11,6 +11,7 @@ from novacron.cli.sources.calls import format_section
 from novacron.cli.stored import ArgumentError
 from novacron.cli.times import format_time
 from novacron.cli.vm.foreign import format_hardware
+from novacron.parsing.text import format_count
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -18,6 +19,10 @@ if TYPE_CHECKING:
 
 def _is_skipped(vm: responses.PlannedSourceVm) -> bool:
     return bool(vm["imported_as"] and not vm["needs"] and not vm["plan"])
+
+
+def is_ready(vm: responses.PlannedSourceVm) -> bool:
+    return vm["plan"] is not None and not vm["needs"]
 
 
 def _losses(vm: responses.PlannedSourceVm) -> list[str]:
@@ -39,7 +44,9 @@ def format_plan(plan: responses.SourceImportPlan, args: argparse.Namespace) -> I
         if vm["plan"] is None:
             yield f"cannot import {name}"
         else:
-            yield f"would {action} {name} as {cell(vm['plan']['name'])} on {cell(plan['node'])}"
+            node = cell(vm.get("node") or plan["node"])  # Release 290191266 has one for all.
+            new = f"{name} as {cell(vm['plan']['name'])}"
+            yield f"cannot import {new} yet" if vm["needs"] else f"would {action} {new} on {node}"
             yield format_hardware(vm["plan"], with_files=False)
         yield from format_section("not carried over", _losses(vm))
         yield from format_section("warnings", vm["warnings"])
@@ -58,9 +65,22 @@ def refusal(plan: responses.SourceImportPlan) -> ArgumentError:
     )
 
 
+def remainder(plan: responses.SourceImportPlan) -> ArgumentError:
+    """Return the error for the VMs that an import leaves at their source."""
+    left = format_count(sum(bool(vm["needs"]) for vm in plan["vms"]), "VM")
+    return ArgumentError(
+        f"the import leaves {left} at {cell(plan['source'])}",
+        why=refusal(plan).why,
+        remedy="fix the cause, and run the command again",
+    )
+
+
 def format_losses(plan: responses.SourceImportPlan) -> Iterator[str]:
     """Yield what the operator must know before a VM stops."""
     for vm in plan["vms"]:
+        if vm["needs"]:
+            yield f"leaving {cell(vm['name'])} at {cell(plan['source'])}"
+            continue
         yield from format_section(f"not carried over from {cell(vm['name'])}", _losses(vm))
         yield from format_section(f"warnings about {cell(vm['name'])}", vm["warnings"])
 
@@ -71,6 +91,8 @@ def format_outcomes(task: responses.Task, plan: responses.SourceImportPlan) -> s
     listed = {(vm["name"], text) for vm in plan["vms"] for text in _losses(vm) + vm["warnings"]}
     lines: list[str] = []
     for vm in result["vms"]:
+        if vm.get("needs"):
+            continue  # The task's error follows, and names it with its needs.
         lines.append(_format_outcome(vm, result["source"]))
         for title, texts in (
             ("not carried over", vm["not_carried_over"]),
@@ -88,11 +110,12 @@ def format_outcomes(task: responses.Task, plan: responses.SourceImportPlan) -> s
 
 def _format_outcome(vm: responses.SourceVmOutcome, source: str) -> str:
     name, origin = cell(vm["name"]), cell(f"{source}:{vm['source_vm']}")
+    on = f" on {cell(node)}" if (node := vm.get("node")) else ""
     match vm["state"]:
         case "running":
-            return f"started {name} from {origin}"
+            return f"started {name} from {origin}{on}"
         case "stopped":
-            return f"imported {name} from {origin}; start it with `novacron vm start {name}`"
+            return f"imported {name} from {origin}{on}; start it with `novacron vm start {name}`"
         case "trial":
             until = f" at {format_time(vm['expires_at'])}" if vm["expires_at"] else " later"
             return (

@@ -281,6 +281,12 @@ def need_of(
     return need.tolerating(broken_by(own.faults) if runs else None)
 
 
+def need_of_arriving(vm: Vm) -> Need:
+    """Return the needs of a VM that is on no node yet, and will run. Its pool must only exist."""
+    amounts = {CPUS: vm.cpus, MEMORY: needed_bytes(vm), NETWORK: vm.network_bps, disk(vm.pool): 0}
+    return Need(vm.name, amounts, demands_of(vm), cpu_flags=optional_flags(vm))
+
+
 def need_to_recover(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
     """Return the needs of a VM that has lost its node.
 

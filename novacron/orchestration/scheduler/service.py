@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from novacron.orchestration.frame.cluster_records import assumed
@@ -23,6 +23,7 @@ from novacron.orchestration.scheduler.candidates import (
     host_of,
     host_of_neighbour,
     need_of,
+    need_of_arriving,
 )
 from novacron.orchestration.scheduler.cluster_cpu import note_on_cpu
 from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
@@ -38,6 +39,7 @@ from novacron.record import Record
 from novacron.tasks.references import as_name, is_within
 from novacron.units import VmId
 from novacron.vm.qemu.allowances import large_caches_bytes
+from novacron.vm.spec import Vm
 from novacron.vm.storage import allocation
 
 if TYPE_CHECKING:
@@ -179,6 +181,25 @@ class Scheduler:
             lives = await self._learner.predict(decided, listed, [life])
             need = need._replace(life=lives.get(request.name))
         return Ranking(request, need, self._decide(decided, need))
+
+    async def survey_for(
+        self, vms: Sequence[Vm], why_barred: Callable[[Host], str]
+    ) -> tuple[Fleet, dict[str, Need]]:
+        """Ask all nodes, to place *vms* that are on none yet. Also returns their needs, by id."""
+        neighbours = await self._neighbours.query_changes()
+        own, own_vms, names = await self._own.status(), self._own.vms(), [vm.name for vm in vms]
+        hosts = [host_of(own, own_vms.relevant_to(names, ()))] + [
+            host_of_neighbour(one, vms=one.vms.relevant_to(names, ())) for one in neighbours
+        ]
+        fleet = await build_fleet(
+            (host._replace(barred=host.barred or why_barred(host)) for host in hosts), self._fill_to
+        )
+        listed = {own.id: own_vms.running()} | {
+            one.node.id: one.vms.running() for one in neighbours
+        }
+        new = [VmLifetime(vm.name, vm.cpus, vm.memory_bytes, clock.wall()) for vm in vms]
+        lives = await self._learner.predict(fleet, listed, new)
+        return fleet, {vm.id: need_of_arriving(vm)._replace(life=lives.get(vm.name)) for vm in vms}
 
     def _decide(self, fleet: Fleet, need: Need) -> PlacementDecision:
         """Rank the hosts. If none fits, note those on which a migration could make room."""

@@ -373,6 +373,11 @@ RULES: dict[str, Rule] = {
     "ceph.try": Rule(None, node=True),
     "source.try": Rule(None, node=True),
     "alert.try": Rule(None, node=True),
+    # A wave of imports asks whether a node takes a VM, and has that node import it.
+    "source.admit": Rule(None, node=True),
+    "source.share": Rule(None, node=True, changes=True),
+    "source.share_cancel": Rule(None, node=True, changes=True),
+    "source.share_step": Rule(None, node=True),
     # What a node has of a project that is about to be deleted.
     "project.contents": Rule(None, node=True),
     # Between the nodes of this cluster: a node that is connected to another site relays for others.

@@ -91,10 +91,35 @@ def test_neither_a_dry_run_nor_an_impossible_plan_starts_anything(
     rest.by_path[PLAN] = plan_of(planned_vm(), planned_vm("db", needs=["more memory"]))
     status, out, _ = command("vm import old --tag wave-1 --dry-run")
     assert (status, out.endswith("needs first:\n  more memory\n")) == (1, True)
+    rest.by_path[PLAN] = plan_of(*(planned_vm(one, needs=["more memory"]) for one in ("a", "db")))
     status, _, err = command("vm import old:shop old:db --live")
     assert (status, "db: more memory" in err) == (1, True)
     assert {path for path, _ in rest.posted} == {PLAN}
     assert (rest.posted[1][1]["tag"], rest.posted[2][1]["vms"]) == ("wave-1", ["shop", "db"])
+
+
+def test_a_wave_takes_what_it_can_and_tells_a_script_of_the_rest(
+    command: Command, rest: Answers
+) -> None:
+    needs = ["it is a container"]
+    rest.by_path[PLAN] = plan_of(planned_vm(node="b"), planned_vm("box", needs=needs))
+    left = outcome("box", id=None, state="failed", why=needs[0], needs=needs)
+    import_ends(rest, outcome(node="b"), left)
+    status, out, err = command("vm import old --all --live")
+    assert (status, "started shop from old:shop on b" in out) == (1, True)
+    assert ("leaving box at old" in out, "box: it is a container" in err) == (True, True)
+    status, out, _ = command("vm import old --all --live --json")
+    assert (status, json.loads(out)["result"]["vms"][1]["needs"]) == (1, needs)
+    status, out, err = command("vm import old --all --live --no-wait")
+    assert (status, out, "box: it is a container" in err) == (1, f"{TASK}\n", True)
+    status, out, _ = command("vm import old --all --dry-run")
+    assert (status, "as shop on b" in out, "cannot import old:box" in out) == (1, True, True)
+
+
+def test_the_node_and_the_pools_are_part_of_the_request(command: Command, rest: Answers) -> None:
+    assert command("vm import old:shop --node b --pool fast --staging-pool big")[0] == 0
+    assert [path for path, _ in rest.posted] == [PLAN, IMPORTS]
+    assert rest.posted[1][1].items() >= {"node": "b", "staging_pool": "big"}.items()
 
 
 def test_a_wave_fails_if_one_of_its_vms_does(command: Command, rest: Answers) -> None:
@@ -108,7 +133,8 @@ def test_a_wave_fails_if_one_of_its_vms_does(command: Command, rest: Answers) ->
     [
         ("old:shop --network lan", "--network does not apply"),
         ("old:shop --disk a=b", "--disk does not apply"),
-        ("old:shop --node b", "--node does not apply"),
+        ("old:shop --all", "--all does not apply"),
+        ("old --all --tag a", "--tag does not apply"),
         ("old:shop --trial --live --limit none", "--live, --limit do not apply"),
         ("old:shop --trial --map-network a=b", "--map-network does not apply"),
         ("old:shop --power-off", "--power-off does not apply"),

@@ -18,7 +18,13 @@ if TYPE_CHECKING:
 class Sources(Feature["SourceServices"]):
     name: ClassVar[str] = "sources"
     loads: ClassVar[Loads] = Loads.AFTER_READY
-    peer_calls: ClassVar[tuple[str, ...]] = ("source.try",)
+    peer_calls: ClassVar[tuple[str, ...]] = (
+        "source.try",
+        "source.admit",
+        "source.share",
+        "source.share_cancel",
+        "source.share_step",
+    )
 
     def __init__(
         self,

@@ -6,12 +6,14 @@ Whatever this misses is found only after the VM has stopped at the source.
 from __future__ import annotations
 
 import contextlib
-from collections import ChainMap, Counter
-from collections.abc import Iterator, MutableMapping, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass, field
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.frame.cluster_records import ClusterRecords
+from novacron.orchestration.frame.peer_calls import PeerMessage
+from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.imports.foreign_imports import ForeignImports, refusing_invalid_values
@@ -25,6 +27,7 @@ from novacron.orchestration.imports.sources.networks import (
 )
 from novacron.orchestration.imports.sources.nic_limits import excess_nics
 from novacron.orchestration.imports.sources.originals import Originals
+from novacron.orchestration.imports.sources.pool_moves import as_it_arrives
 from novacron.orchestration.imports.sources.records import Import, Source, origin_of
 from novacron.orchestration.imports.sources.requests import ImportFromSource
 from novacron.orchestration.imports.variables import as_decided, notes_on_decision, read_imported
@@ -34,15 +37,30 @@ from novacron.orchestration.scheduler.service import Platform
 from novacron.orchestration.vms.live_copies.overlays import check_pools
 from novacron.parsing.project_names import DEFAULT_PROJECT, in_project, project_of, with_suffix
 from novacron.parsing.text import format_size
-from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
+from novacron.vm.errors import ProjectQuotaError, VmCapacityError, VmConflictError, VmInvalidError
 from novacron.vm.foreign.model import ForeignNic, ForeignVm
 from novacron.vm.sources.driver import Driver
 from novacron.vm.sources.errors import SourceLoginError, SourceUnreachableError
-from novacron.vm.sources.model import Firmware, Inspection, SourceDisk, SourceVm
+from novacron.vm.sources.model import Firmware, Inspection, SourceDisk, SourceVm, Startup, printable
 from novacron.vm.spec import Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.backup_chains import imported_disks
 from novacron.vm.uefi.imported import ImportedVariables
+
+
+class Space(PeerMessage):
+    """What one VM will take of a pool."""
+
+    pool: str
+    size_bytes: int
+    is_shared: bool
+    is_staged: bool
+    """Whether it takes that only until its disks have moved on."""
+
+
+def unlisted_vm(name: str) -> SourceVm:
+    """Return the original for a plan that has only its name."""
+    return SourceVm("", printable(name, 255), "stopped", None, Startup())
 
 
 @dataclass
@@ -62,6 +80,8 @@ class Plan:
     segments: list[str] = field(default_factory=list)
     """What a mapping calls the network of each NIC of the original."""
     vm: Vm | None = None
+    node: Node | None = None
+    """Where the VM is placed."""
     variables: ImportedVariables | None = None
     """Those of :attr:`firmware_state`, unless they are lost."""
     kept: frozenset[str] = frozenset()
@@ -94,7 +114,6 @@ class Planner:
     ) -> None:
         self._inventory = host.inventory
         self._pools = host.pools
-        self._power = host.power
         self._admission = host.admission
         self._cluster = cluster
         self._foreign = foreign
@@ -195,52 +214,82 @@ class Planner:
         plan.losses += plan.variables.losses if plan.variables else ()
         plan.warnings += firmware.notes_on_kept(vm, plan.kept)
 
-    async def admit(
-        self, plans: Sequence[Plan], request: ImportFromSource, *, together: bool = True
+    async def admit(self, plan: Plan, request: ImportFromSource) -> None:
+        """Check that this node can take the VM of *plan*, and run it if it must."""
+        if plan.vm is not None:
+            await self.check_cluster(plan, request, await self.holders_of_identities())
+            await self.check_node(plan, request, (), {})
+
+    async def check_cluster(
+        self, plan: Plan, request: ImportFromSource, holders: MutableMapping[str, str]
     ) -> None:
-        """Check that this node can take the VMs of *plans*, and run them if it must."""
-        await self._cluster.refresh()
-        in_use, under_way = self._holders_of_identities(), self._bytes_left_to_copy()
-        holders, needed_bytes, earlier = ChainMap({}, in_use), under_way.copy(), list[Vm]()
-        runs = request.live or request.trial
-        for plan in plans:
-            if (vm := plan.vm) is None:
-                continue
-            if not together:
-                holders, needed_bytes, earlier = ChainMap({}, in_use), under_way.copy(), []
-            refusals = await self._admission.dry_run(vm, Purpose.IMPORT, runs=runs)
-            plan.needs += refusals.values()
+        """Make the checks that are the same on every node. Adds the VM to *holders*."""
+        assert plan.vm is not None
+        with plan.noting():
+            await self._admission.projects.check(plan.vm, plan.what)
+        if not request.trial:
+            _check_identity(plan, plan.vm, holders)
+
+    async def check_node(
+        self,
+        plan: Plan,
+        request: ImportFromSource,
+        earlier: Sequence[Vm],
+        promised_bytes: Mapping[str, int],
+    ) -> list[Space]:
+        """Check that this node can take the VM beside the *earlier* ones, and return its space."""
+        vm, runs = plan.vm, request.runs
+        assert vm is not None
+        refusals = await self._admission.dry_run(vm, Purpose.IMPORT, runs=runs)
+        plan.needs += refusals.values()
+        if runs and earlier and "memory" not in refusals:
             with plan.noting():
-                await self._admission.projects.check(vm, plan.what)
-            if runs and earlier and "memory" not in refusals:
-                running = [self._inventory.vms.get(guest.id) for guest in self._power.all_guests()]
-                with plan.noting():
-                    self._admission.capacity.check_free(vm, [*filter(None, running), *earlier])
-            if any(other.name.lower() == vm.name.lower() for other in earlier):
-                plan.refuse(
-                    f"another of these VMs is also named {vm.name}", "import it with --name"
+                self._admission.capacity.check_free(vm, [*self._admission.holders(), *earlier])
+        spaces: list[Space] = []
+        if "disks" in refusals:
+            return spaces
+        with plan.noting():
+            arriving = as_it_arrives(self._pools, vm, request)
+            check_pools(self._pools, arriving)
+            stages = [arriving]
+            if arriving.pool != vm.pool:
+                await self._check_staging(plan, arriving, request)
+                stages += [] if request.trial else [vm]
+            for stage in stages:
+                needed_bytes = self._bytes_left_to_copy() + Counter(promised_bytes)
+                before = needed_bytes[stage.pool]
+                await self._check_room(plan, stage, needed_bytes, is_copied=not request.trial)
+                space = Space(
+                    pool=stage.pool,
+                    size_bytes=needed_bytes[stage.pool] - before,
+                    is_shared=self._pools.get(stage.pool).shared,
+                    is_staged=stage is not stages[-1],
                 )
+                spaces.append(space)
+        return spaces
+
+    async def _check_staging(self, plan: Plan, staged: Vm, request: ImportFromSource) -> None:
+        assert plan.vm is not None
+        refusals = await self._admission.dry_run(staged, Purpose.IMPORT, runs=request.runs)
+        try:
+            if "disks" in refusals:
+                raise refusals["disks"]
             if not request.trial:
-                _check_identity(plan, vm, holders)
-            if "disks" not in refusals:
-                with plan.noting():
-                    check_pools(self._pools, vm)
-                    await self._check_room(plan, vm, needed_bytes, is_copied=not request.trial)
-            earlier.append(vm)
-        if together and len(earlier) > 1:
-            await self._check_shared_quota(plans)
+                plan.warnings.append(
+                    f"its disks are copied into pool {staged.pool}, and then move to pool {plan.vm.pool}"
+                )
+            await self._admission.projects.check(staged, plan.what)
+        except ProjectQuotaError:
+            return  # That is the same in every pool, and so is noted already.
+        except NovaCronError as exc:
+            exc.remedy = "; or ".join(
+                filter(None, (exc.remedy, f"replace pool {staged.pool} with --staging-pool"))
+            )
+            raise
 
-    async def _check_shared_quota(self, plans: Sequence[Plan]) -> None:
-        """Check that the VMs fit their project together, by reserving them for a moment."""
-        async with contextlib.AsyncExitStack() as reserved:
-            for plan in plans:
-                if plan.vm is not None and not plan.needs:
-                    with plan.noting():
-                        reserving = self._admission.projects.reserving(plan.vm, plan.what)
-                        await reserved.enter_async_context(reserving)
-
-    def _holders_of_identities(self) -> dict[str, str]:
+    async def holders_of_identities(self) -> dict[str, str]:
         """Return the names of the cluster's VMs, other than trials, by their MACs and UUIDs."""
+        await self._cluster.refresh()
         trials, holders = self._originals.trial_ids(), {}
         for mac, nic in self._cluster.view(NICS).items():
             holders[mac] = nic.vm_name

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
@@ -12,12 +13,15 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.imports.foreign_imports import describe_plan
 from novacron.orchestration.imports.sources.networks import Segments, mapping_of
 from novacron.orchestration.imports.sources.originals import Originals
-from novacron.orchestration.imports.sources.planner import Plan, Planner
+from novacron.orchestration.imports.sources.placement import Placement
+from novacron.orchestration.imports.sources.planner import Plan, Planner, unlisted_vm
 from novacron.orchestration.imports.sources.registry import SourceRegistry
 from novacron.orchestration.imports.sources.requests import MAX_WAVE_VMS, ImportFromSource
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.foreign.descriptor import LOST_STATE
+from novacron.vm.sources.driver import Driver
+from novacron.vm.sources.errors import SourceUnreachableError
 from novacron.vm.sources.model import SourceVm, printable
 
 if TYPE_CHECKING:
@@ -36,10 +40,12 @@ class Plans:
         self,
         registry: SourceRegistry,
         planner: Planner,
+        placement: Placement,
         originals: Originals,
     ) -> None:
         self._registry = registry
         self._planner = planner
+        self._placement = placement
         self._originals = originals
 
     async def list_vms(self, name: str) -> responses.SourceVmList:
@@ -48,7 +54,7 @@ class Plans:
             by_id = {vm.id: self._planner.outline(source, vm) for vm in await driver.list_vms()}
 
             async def inspect(plan: Plan) -> None:
-                with plan.noting():
+                async with _asking_about(plan, driver):
                     inspection = await driver.inspect(plan.original.id)
                     by_id[plan.original.id] = inspected = self._planner.outline(
                         source, inspection.vm
@@ -65,11 +71,11 @@ class Plans:
                 await _for_each(sorted(unclear, key=_has_firmware_state, reverse=True), inspect)
         plans, request = (
             [*by_id.values()],
-            ImportFromSource(source=source.name, tag="all", live=True),
+            ImportFromSource(source=source.name, all=True, live=True),
         )
         await self._planner.build(plans, request)
         _keep_segments_apart(plans, [plan.original for plan in plans], request)
-        await self._planner.admit(plans, request, together=False)
+        await self._placement.place(plans, request, together=False)
         return {"source": source.name, "vms": [self._listed(plan) for plan in plans]}
 
     def _listed(self, plan: Plan) -> responses.SourceVm:
@@ -95,27 +101,38 @@ class Plans:
         return self._originals.current_name(plan.earlier)
 
     async def make(self, request: ImportFromSource) -> list[Plan]:
-        """Return the plans of the chosen VMs, in their start order. A tag skips imported ones."""
+        """Return the plans of the chosen VMs, in their start order. A wave skips imported ones."""
         _check_options(request)
+        self._placement.required_node(request)
         source = await self._registry.find(request.source)
-        plans: dict[str, Plan] = {}
         async with self._registry.connected(source.name) as driver:
-
-            async def examine(vm: SourceVm) -> None:
-                plans[vm.id] = plan = self._planner.outline(source, vm)
-                if plan.earlier is None:
-                    with plan.noting():
-                        plans[vm.id] = await self._planner.examine(source, driver, vm.id, request)
-                elif request.tag and self.imported_as(plan):
-                    plan.needs.clear()
-
             listed = await driver.list_vms()
-            chosen = choose(listed, request)
-            await _for_each(chosen, examine)
-        ordered = [plans[vm.id] for vm in chosen]
-        await self._planner.build(ordered, request)
-        _keep_segments_apart(ordered, listed, request)
-        await self._planner.admit(ordered, request)
+            chosen, unknown = choose(listed, request)
+            plans = {vm.id: self._planner.outline(source, vm) for vm in chosen}
+            for plan in plans.values():
+                if len(request.vms) != 1 and self.imported_as(plan):
+                    plan.needs.clear()
+            fresh = [plan for plan in plans.values() if plan.earlier is None]
+            # Those that the listing already rules out must not use up the limit.
+            fresh.sort(key=lambda plan: bool(plan.needs))
+            for plan in fresh[MAX_WAVE_VMS:]:
+                if not plan.needs:
+                    why = f"one command imports at most {MAX_WAVE_VMS} VMs"
+                    plan.refuse(why, "run it again afterwards")
+
+            async def examine(plan: Plan) -> None:
+                async with _asking_about(plan, driver):
+                    id = plan.original.id
+                    plans[id] = await self._planner.examine(source, driver, id, request)
+
+            await _for_each(fresh[:MAX_WAVE_VMS], examine)
+        beyond = {plan.original.id for plan in fresh[MAX_WAVE_VMS:]}
+        examined = [plan for id, plan in plans.items() if id not in beyond]
+        await self._planner.build(examined, request)
+        _keep_segments_apart(examined, listed, request)
+        await self._placement.place(examined, request)
+        ordered = [*plans.values()]
+        ordered += [Plan(unlisted_vm(name), "", needs=[error]) for name, error in unknown.items()]
         nics = [nic for vm in chosen if vm.foreign for nic in vm.foreign.nics]
         used = [mapping_of(nic, request.network_map) for nic in nics]
         ordered[0].warnings += [
@@ -129,7 +146,7 @@ class Plans:
         plans = await self.make(request)
         return {
             "source": request.source.lower(),
-            "node": self._originals.node.name,
+            "node": next((one.node for one in plans if one.node), self._originals.node).name,
             "possible": not any(plan.needs for plan in plans),
             "vms": [self._planned(plan) for plan in plans],
         }
@@ -145,7 +162,8 @@ class Plans:
         return {
             "id": plan.original.id,
             "name": plan.original.name,
-            "state": plan.original.state,
+            "state": plan.original.state if plan.original.id else "unknown",
+            "node": plan.node.name if plan.node and not plan.needs else None,
             "networks": plan.segments,
             "plan": shown,
             "needs": describe_needs(plan),
@@ -166,8 +184,9 @@ def describe_needs(plan: Plan) -> list[str]:
 
 def _check_options(request: ImportFromSource) -> None:
     what = f"cannot import from {request.source}"
-    if bool(request.vms) == bool(request.tag):
-        raise VmInvalidError(what, why="it needs either VMs or a tag", remedy="give one of the two")
+    if bool(request.vms) + bool(request.tag) + request.all != 1:
+        why = "it needs either VMs, a tag, or all"
+        raise VmInvalidError(what, why=why, remedy="give one of the three")
     if request.name and len(request.vms) != 1:
         raise VmInvalidError(what, why="a name is for a single VM", remedy="omit --name")
     if request.live and request.trial:
@@ -179,27 +198,29 @@ def start_rank(order: int | None) -> float:
     return math.inf if order is None else order
 
 
-def choose(vms: Sequence[SourceVm], request: ImportFromSource) -> list[SourceVm]:
-    """Return the VMs that *request* means, by start order, and then as it or the source lists them."""
+def choose(
+    vms: Sequence[SourceVm], request: ImportFromSource
+) -> tuple[list[SourceVm], dict[str, NovaCronError]]:
+    """Return the VMs that *request* means, and its names that mean no single VM, with why.
+
+    The VMs are in start order, and then as it or the source lists them. Raises VmError if there is none.
+    """
     listing = f"see `novacron source list {request.source}`"
-    if request.tag:
-        tag = request.tag.lower()
-        chosen = [vm for vm in vms if any(one.lower() == tag for one in vm.tags)]
-        if not chosen:
-            raise VmNotFoundError(
-                f"source {request.source} has no VM with the tag {printable(tag)}",
-                remedy=listing,
-                missing="vm",
-            )
-        if len(chosen) > MAX_WAVE_VMS:
-            raise VmInvalidError(
-                f"cannot import {len(chosen)} VMs at once",
-                remedy=f"choose at most {MAX_WAVE_VMS}",
-            )
-    else:
-        named = (_find(vms, reference, request.source, listing) for reference in request.vms)
-        chosen = [*{vm.id: vm for vm in named}.values()]
-    return sorted(chosen, key=lambda vm: start_rank(vm.start_order))
+    tag, unknown = (request.tag or "").lower(), dict[str, NovaCronError]()
+    chosen = {vm.id: vm for vm in vms if request.all or (tag and tag in map(str.lower, vm.tags))}
+    for reference in request.vms:
+        try:
+            found = _find(vms, reference, request.source, listing)
+        except (VmNotFoundError, VmInvalidError) as exc:
+            unknown[reference] = exc
+        else:
+            chosen[found.id] = found
+    if not chosen:
+        tagged = f" with the tag {printable(tag)}" if tag else ""
+        raise next(iter(unknown.values()), None) or VmNotFoundError(
+            f"source {request.source} has no VM{tagged}", remedy=listing, missing="vm"
+        )
+    return sorted(chosen.values(), key=lambda vm: start_rank(vm.start_order)), unknown
 
 
 def _find(vms: Sequence[SourceVm], reference: str, source: str, listing: str) -> SourceVm:
@@ -235,6 +256,17 @@ def _keep_segments_apart(
     wave = [(plan.original, plan.networks) for plan in plans]
     for vm, blocker in segments.unasked_joins(wave, request.network_map):
         by_id[vm.id].refuse(blocker.why, blocker.remedy)
+
+
+@contextlib.asynccontextmanager
+async def _asking_about(plan: Plan, driver: Driver) -> AsyncIterator[None]:
+    """Note the block's error, also a silence if the source still responds: one VM's storage may hang."""
+    try:
+        with plan.noting():
+            yield
+    except SourceUnreachableError as exc:
+        await driver.check()
+        plan.needs.append(exc)
 
 
 async def _for_each(items: Sequence[T], ask: Callable[[T], Awaitable[None]]) -> None:

@@ -42,7 +42,7 @@ MAX_PARALLEL_LOGINS = 8
 
 class SourceRegistry:
     def __init__(self, cluster: ClusterRecords, inventory: Inventory, peers: Peers) -> None:
-        self._trials = SettingTrials(peers, TRY_SOURCE, self._try_here, at_once=MAX_PARALLEL_LOGINS)
+        self._trials = SettingTrials(peers, TRY_SOURCE, self.try_here, at_once=MAX_PARALLEL_LOGINS)
         self._inventory = inventory
         self._cluster = cluster
 
@@ -187,7 +187,8 @@ class SourceRegistry:
         view["warnings"] = await self._trials.run(source.name, f"source {source.name}")
         return view
 
-    async def _try_here(self, name: str) -> None:
+    async def try_here(self, name: str) -> None:
+        """Raise NovaCronError unless this node can log in to the source, and use it."""
         await (await self._cluster.start()).read(SOURCES, name)  # The replica may lag.
         await _log_in(await self.address(name))
 

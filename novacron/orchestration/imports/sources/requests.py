@@ -4,6 +4,7 @@ from typing import Annotated, Final, Literal, Self
 
 from pydantic import Field, model_validator
 
+from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.frame.requests import (
     FullName,
     Name,
@@ -95,6 +96,9 @@ class ImportFromSource(OfSource):
         (), max_length=MAX_WAVE_VMS, description="The names or ids of VMs at the source."
     )
     tag: SourceText | None = Field(None, description="Instead of `vms`: all with this tag there.")
+    all: Annotated[bool, OMITTED_IF_EMPTY] = Field(
+        False, description="Instead of `vms`: all VMs of the source."
+    )
     live: bool = Field(
         False,
         description="Shut the VM down at the source, start it here at once, and copy its disks while it runs. Otherwise it must be stopped there, and stays stopped here.",
@@ -108,6 +112,14 @@ class ImportFromSource(OfSource):
     )
     project: TargetProject = None
     pool: Reference = Field("local", description="Storage pool for the disks.")
+    staging_pool: Annotated[Reference | None, OMITTED_IF_EMPTY] = Field(
+        None,
+        description="For a `pool` in Ceph: the directory or LVM pool that has the disks until their copy ends. Null: `local`.",
+    )
+    node: Annotated[Reference | None, OMITTED_IF_EMPTY] = Field(
+        None,
+        description="The name or id of the node for all VMs. Null: each is placed like a new VM.",
+    )
     network_map: tuple[NetworkMapping, ...] = Field(
         (),
         max_length=256,
@@ -132,6 +144,11 @@ class ImportFromSource(OfSource):
     trial_seconds: float = Field(
         3600.0, ge=1, le=7 * 86_400, description="After this time a trial is discarded."
     )
+
+    @property
+    def runs(self) -> bool:
+        """Whether the import starts its VMs."""
+        return self.live or self.trial
 
 
 class LimitImport(OfVm):

@@ -17,6 +17,7 @@ from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.imports.sources import firmware
 from novacron.orchestration.imports.sources.originals import Originals
 from novacron.orchestration.imports.sources.planner import Plan, Planner
+from novacron.orchestration.imports.sources.pool_moves import PoolMoves, as_it_arrives
 from novacron.orchestration.imports.sources.records import Import
 from novacron.orchestration.imports.sources.registry import SourceRegistry
 from novacron.orchestration.imports.sources.requests import ImportFromSource
@@ -83,6 +84,7 @@ class Takeovers:
         copies: ImportCopies,
         provisioner: VmProvisioner,
         reservations: Reservations,
+        moves: PoolMoves,
     ) -> None:
         self._inventory = host.inventory
         self._pools = host.pools
@@ -94,23 +96,24 @@ class Takeovers:
         self._copies = copies
         self._provisioner = provisioner
         self._reservations = reservations
+        self._moves = moves
         # It mostly waits for the source, and must not keep the start of another VM waiting.
         host.tasks.register(TakeTask, self._run)
         host.tasks.register_undo(RemoveTakenVm, self._remove, safe_later=True)
 
     async def _run(self, task: TaskContext, arguments: TakeTask) -> None:
         request = arguments.request
-        runs = request.live or request.trial
+        runs = request.runs
         source = await self._registry.find(request.source)
         task.progress(f"checking the VM at {source.name}")
         async with self._registry.connected(source.name) as driver:
             plan = await self._planner.examine(source, driver, arguments.source_id, request)
             await self._planner.build([plan], request)
-            await self._planner.admit([plan], request)
+            await self._planner.admit(plan, request)
             if plan.needs:
                 raise plan.needs[0]
             assert plan.vm is not None
-            vm = _with_id(plan.vm, arguments.id)
+            vm = _with_id(as_it_arrives(self._pools, plan.vm, request), arguments.id)
             record = self._new_record(source.name, plan, vm, request)
             await self._originals.claim(record)
             task.progress("creating the VM")
@@ -126,6 +129,9 @@ class Takeovers:
                 if request.trial:
                     expires_at = clock.wall() + request.trial_seconds
                     await self._originals.change(record, expires_at=expires_at)
+                elif vm.pool != plan.vm.pool:
+                    # If this task fails after all, that one ends with the VM.
+                    await self._moves.begin(vm, plan.vm.pool, task.task.caller)
                 await self._commit(task, plan, vm, starts=runs)
 
     def _new_record(self, source: str, plan: Plan, vm: Vm, request: ImportFromSource) -> Import:

@@ -1,6 +1,8 @@
 """The task that imports one or many VMs of a source, a few at a time, in their start order.
 
-It keeps no state. After a restart, each VM's own task and record tell how far it has come.
+It leaves the VMs that need something at the source, and has other nodes import those that were
+placed there. It keeps no state. After a restart, each VM's own task and record tell how far it
+has come.
 """
 
 from __future__ import annotations
@@ -13,21 +15,23 @@ from typing import TYPE_CHECKING, Final, cast
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.files.stored import Stored, new_id
+from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.imports.sources.originals import Originals
 from novacron.orchestration.imports.sources.planner import Plan
 from novacron.orchestration.imports.sources.plans import Plans, describe_needs
+from novacron.orchestration.imports.sources.pool_moves import PoolMoves, copy_step
 from novacron.orchestration.imports.sources.registry import SourceRegistry
 from novacron.orchestration.imports.sources.requests import ImportFromSource
+from novacron.orchestration.imports.sources.shares import Shares
 from novacron.orchestration.imports.sources.takeovers import TakeTask
+from novacron.orchestration.imports.sources.wave_records import WaveTask, WaveVm
 from novacron.orchestration.vms.live_copies.imports import ImportCopies
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.parsing.text import format_count
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
-from novacron.tasks.record import TaskArguments, check_done
-from novacron.tasks.traits import Traits
+from novacron.tasks.record import check_done
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 
@@ -39,36 +43,6 @@ MAX_LISTED_NEEDS: Final = 5
 Progress = Callable[..., None]
 
 
-class WaveVm(Stored):
-    id: VmId
-    """The id that it gets here."""
-    name: str
-    source_id: str
-    source_name: str
-    start_order: int | None = None
-    is_skipped: bool = False
-    """Whether an earlier import has made it the VM :attr:`name`."""
-
-
-class WaveTask(TaskArguments):
-    KIND = "source.import"
-    TRAITS = Traits(
-        resource=None,
-        visible_to="project except default",
-        takes_slot=False,
-        delays_balancing="",
-        cancelled_without=(),
-        reads=None,
-        holds=None,
-    )
-    request: ImportFromSource
-    vms: tuple[WaveVm, ...]
-
-    @classmethod
-    def audit_facts(cls, task: Task) -> dict[str, list[str]]:
-        return {"ids": [vm["id"] for vm in task.arguments["vms"] if not vm["is_skipped"]]}
-
-
 class Waves:
     def __init__(
         self,
@@ -78,6 +52,8 @@ class Waves:
         originals: Originals,
         copies: ImportCopies,
         provisioner: VmProvisioner,
+        moves: PoolMoves,
+        shares: Shares,
     ) -> None:
         self._inventory = host.inventory
         self._tasks = host.tasks
@@ -87,32 +63,38 @@ class Waves:
         self._originals = originals
         self._copies = copies
         self._provisioner = provisioner
+        self._moves = moves
+        self._shares = shares
         host.tasks.register(WaveTask, self._run)
 
     async def begin(self, request: ImportFromSource, caller: str) -> Task:
-        """Queue an import if all its VMs pass their plans. Raises VmError or StateError."""
+        """Queue an import of the VMs that pass their plans. Raises VmError or StateError."""
         request = request.model_copy(update={"source": request.source.lower()})
         plans = await self._plans.make(request)
         _check_possible(plans, request.source)
-        vms = tuple(
-            WaveVm(
-                id=new_id(),
-                name=plan.vm.name if plan.vm else self._plans.imported_as(plan) or "",
-                source_id=plan.original.id,
-                source_name=plan.original.name,
-                start_order=plan.original.start_order,
-                is_skipped=plan.vm is None,
-            )
-            for plan in plans
-        )
+        vms = tuple(map(self._entry, plans))
         arguments = WaveTask(request=request, vms=vms)
         return await self._tasks.enqueue(arguments, request.source, caller=caller, resumes=True)
+
+    def _entry(self, plan: Plan) -> WaveVm:
+        needs, node = tuple(describe_needs(plan)), None if plan.needs else plan.node
+        return WaveVm(
+            id=new_id(),
+            name=plan.vm.name if plan.vm else self._plans.imported_as(plan) or "",
+            source_id=plan.original.id,
+            source_name=plan.original.name,
+            start_order=plan.original.start_order,
+            is_skipped=plan.vm is None and not needs,
+            needs=needs,
+            node=node.id if node and node.id != self._originals.node.id else "",
+            node_name=node.name if node else "",
+        )
 
     async def _run(self, task: TaskContext, wave: WaveTask) -> None:
         request = wave.request
         outcomes = {vm.id: _outcome(vm) for vm in wave.vms}
         errors: dict[str, NovaCronError] = {}
-        left = {vm.id for vm in wave.vms if not vm.is_skipped}
+        left = {vm.id for vm in wave.vms if vm.is_taken}
         slots, total = trio.Semaphore(request.parallel), len(left)
 
         async def import_vm(vm: WaveVm, taken: trio.Event) -> None:
@@ -123,10 +105,15 @@ class Waves:
 
             outcome = outcomes[vm.id]
             try:
-                await self._take(task, request, vm, outcome, report)
-                if not request.live and not request.trial:
-                    taken.set()
-                    await self._wait_copied(task, vm, outcome, report)
+                if vm.node:
+                    if not request.runs:
+                        taken.set()  # It does not start, so no later VM waits for it.
+                    outcome.update(await self._shares.run(task, request, vm, report))
+                else:
+                    await self._take(task, request, vm, outcome, report)
+                    if not request.runs:
+                        taken.set()
+                        await self._wait_copied(task, vm, outcome, report)
             except NovaCronError as exc:
                 errors[vm.id] = exc
                 outcome.update({"state": "failed", "why": str(exc)})
@@ -138,11 +125,11 @@ class Waves:
             elif request.live and vm.id not in errors:
                 # Its copy would slow down the boot of the next.
                 with contextlib.suppress(NovaCronError):
-                    await self._copies.wait_copied(vm.id, lambda view: report(_copy_step(view)))
+                    await self._shares.wait_until_copied(vm, report)
             slots.release()
 
         async with trio.open_nursery() as nursery:
-            waiting = [vm for vm in wave.vms if not vm.is_skipped]
+            waiting = [vm for vm in wave.vms if vm.is_taken]
             for _, group in groupby(waiting, key=lambda vm: vm.start_order):
                 begun = []
                 for vm in group:
@@ -156,7 +143,11 @@ class Waves:
         result: responses.SourceImportResult = {
             "source": request.source,
             "vms": [*outcomes.values()],
-            "failed": [f"{vm.source_name}: {errors[vm.id]}" for vm in wave.vms if vm.id in errors],
+            "failed": [
+                f"{one['source_vm']}: {one['why']}"
+                for one in outcomes.values()
+                if one["state"] == "failed"
+            ],
         }
         await task.commit(result=result)
 
@@ -274,7 +265,7 @@ class Waves:
     ) -> None:
         try:
             await self._copies.wait_copied(
-                vm.id, lambda view: report(_copy_step(view), view["percent"], 100, "percent")
+                vm.id, lambda view: report(copy_step(view), view["percent"], 100, "percent")
             )
         except trio.Cancelled:
             if task.cancelled and (current := self._inventory.vms.get(vm.id)) and current.importing:
@@ -289,26 +280,30 @@ class Waves:
             outcome["warnings"].append(
                 f"{vm.source_name} cannot start at its source yet: {problem}"
             )
+        if (move := self._moves.task_of(vm.id)) is not None:
+            check_done(await run_child(self._tasks, move, task, report))
 
 
 def _outcome(vm: WaveVm) -> responses.SourceVmOutcome:
+    why = f"it has been imported already, as {vm.name}" if vm.is_skipped else "; ".join(vm.needs)
     return {
         "source_vm": vm.source_name,
         "name": vm.name,
         "id": None,
-        "state": "skipped",
-        "why": f"it has been imported already, as {vm.name}" if vm.is_skipped else "",
+        "node": vm.node_name or None,
+        "state": "failed" if vm.needs else "skipped",
+        "why": why,
+        "needs": [*vm.needs],
         "not_carried_over": [],
         "warnings": [],
         "expires_at": None,
     }
 
 
-def _copy_step(view: responses.LiveImportView) -> str:
-    return f"waiting: {view['problem']}" if view["problem"] else f"copying disk {view['disks'][0]}"
-
-
 def _check_possible(plans: Sequence[Plan], source: str) -> None:
+    """Raise VmError if a VM needs something, and none can be imported."""
+    if any(plan.vm is not None and not plan.needs for plan in plans):
+        return
     needs = [(plan, line) for plan in plans for line in describe_needs(plan)]
     if len(needs) == 1 and len(plans) == 1:
         raise plans[0].needs[0]

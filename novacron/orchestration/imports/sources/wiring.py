@@ -13,9 +13,12 @@ from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.imports.foreign_imports import ForeignImports
 from novacron.orchestration.imports.sources.cancellations import Cancellations
 from novacron.orchestration.imports.sources.originals import Originals
+from novacron.orchestration.imports.sources.placement import Placement
 from novacron.orchestration.imports.sources.planner import Planner
 from novacron.orchestration.imports.sources.plans import Plans
+from novacron.orchestration.imports.sources.pool_moves import PoolMoves
 from novacron.orchestration.imports.sources.registry import SourceRegistry
+from novacron.orchestration.imports.sources.shares import Shares
 from novacron.orchestration.imports.sources.takeovers import Takeovers
 from novacron.orchestration.imports.sources.trials import Trials
 from novacron.orchestration.imports.sources.waves import Waves
@@ -45,11 +48,18 @@ class SourceServices(FeatureServices):
         self.originals = originals = Originals(host, cluster, nodes.neighbours, registry)
         self.copies = copies = ImportCopies(host, Fence(context.hooks), originals)
         planner = Planner(host, cluster, self.foreign_imports, originals)
-        self.plans = Plans(registry, planner, originals)
-        self.takeovers = Takeovers(
-            host, registry, planner, originals, copies, provisioner, reservations
+        placement = Placement(
+            host, context.peers, nodes.neighbours, scheduling.scheduler, registry, planner
         )
-        self.waves = Waves(host, registry, self.plans, originals, copies, provisioner)
+        self.plans = Plans(registry, planner, placement, originals)
+        moves = PoolMoves(host, copies)
+        shares = Shares(host, context.peers, copies, moves)
+        self.takeovers = Takeovers(
+            host, registry, planner, originals, copies, provisioner, reservations, moves
+        )
+        self.waves = Waves(
+            host, registry, self.plans, originals, copies, provisioner, moves, shares
+        )
         self.cancellations = Cancellations(host, originals, copies, provisioner)
         self.trials = Trials(host, cluster, provisioner)
 

@@ -10,21 +10,26 @@ from novacron.vm.errors import VmInvalidError
 from novacron.vm.sources.model import SourceDisk
 from novacron.vm.spec import SourceExport, Vm, VmImport
 from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.uncopied import mark_uncopied
 
 _ACTION: Final = "create the overlay of an imported disk"
 
 
+def takes_overlays(pool: Pool) -> bool:
+    """Return whether a disk in *pool* can read the blocks that it lacks from a source."""
+    return pool.capabilities.qcow2_volumes
+
+
 def check_pools(pools: Pools, vm: Vm) -> None:
     """Raise VmInvalidError if a disk of the planned *vm* cannot be filled while the VM runs."""
     for disk in writable_disks(vm):
-        if not (pool := pools.get(disk.pool)).capabilities.qcow2_volumes:
+        if not takes_overlays(pool := pools.get(disk.pool)):
             raise VmInvalidError(
-                f"cannot import {vm.name} from a source into pool {pool.name}",
+                f"cannot import {vm.name} from a source through pool {pool.name}",
                 why=f"a disk in {pool.product} cannot be an overlay of a disk at a source",
-                remedy="choose a directory or LVM pool with --pool, and move the disks afterwards "
-                "with `novacron vm disk move`",
+                remedy="choose a directory or LVM pool with --staging-pool",
             )
 
 

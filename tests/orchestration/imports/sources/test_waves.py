@@ -3,7 +3,7 @@
 import pytest
 
 from novacron.data_directory import DataDirectory
-from novacron.vm.sources.errors import SourceError
+from novacron.vm.sources.errors import SourceError, SourceUnreachableError
 from novacron.vm.sources.libvirt import Libvirt
 from tests.orchestration.imports.sources.admins import (
     MIB,
@@ -47,10 +47,10 @@ async def test_a_wave_keeps_the_start_order_and_reports_each_vm(root, old, tmp_p
         assert states(again) == [("db", "skipped"), ("cache", "stopped"), ("app", "skipped")]
 
 
-async def test_a_wave_is_refused_unless_all_its_vms_fit_together(root, old, tmp_path):
+async def test_the_earlier_vms_of_a_wave_count_against_the_later(root, old, tmp_path):
     ids = [define(old, tmp_path, name, autostart=True)[0] for name in ("web", "Web", "db")]
     async with admin_at(root, old) as admin:
-        assert "also named" in await admin.refused("source.import", "vm.conflict", vms=ids)
+        assert "also named" in await admin.needs(*ids)
         most = {"live": True, "memory_bytes": 64 * MIB}
         admin.host.admission.capacity.cpu_limit = 1
         assert await admin.needs("web", **most) == ""
@@ -60,6 +60,37 @@ async def test_a_wave_is_refused_unless_all_its_vms_fit_together(root, old, tmp_
         assert "quota" in await admin.needs("web", "db", project="team")
         admin.assert_no_vms()
     assert all(has_autostart(old, id) for id in ids)
+
+
+async def test_a_wave_takes_the_vms_that_it_can_and_names_the_rest(
+    root, old, tmp_path, monkeypatch
+):
+    ids = {name: define(old, tmp_path, name, autostart=True)[0] for name in ("gone", "hung", "web")}
+    ids["lan"] = define(old, tmp_path, "lan", autostart=True, mac="52:54:00:12:34:56")[0]
+    (tmp_path / "gone.raw").unlink()
+    inspect = Libvirt.inspect
+
+    async def hang_on_one(driver, id):
+        if id == ids["hung"]:
+            raise SourceUnreachableError("cannot inspect it", why="its storage did not respond")
+        return await inspect(driver, id)
+
+    monkeypatch.setattr(Libvirt, "inspect", hang_on_one)
+    async with admin_at(root, old) as admin:
+        assert len((await admin("source.vm.list"))["vms"]) == 4
+        await admin.refused("source.import", "vm.conflict", vms=["gone", "lan"])
+        # The VMs that are left take none of the quota.
+        await admin("project.create", name="team", vms=1)
+        names = "lan", "gone", "hung", "web", "typo"
+        result = await admin.result(await admin.begin(*names, project="team"))
+        assert [(vm["source_vm"], vm["state"], bool(vm["needs"])) for vm in result["vms"]] == [
+            (name, "stopped" if name == "web" else "failed", name != "web") for name in names
+        ]
+        causes = "--map-network", "gone.raw", "did not respond", "no VM typo"
+        assert all(cause in line for cause, line in zip(causes, result["failed"], strict=True))
+        again = await admin("source.import.plan", all=True)
+        assert [vm["name"] for vm in again["vms"] if vm["imported_as"]] == ["web"]
+    assert [name for name, id in ids.items() if not has_autostart(old, id)] == ["web"]
 
 
 async def test_a_wave_copies_a_few_at_a_time_and_survives_a_restart(root, old, tmp_path):

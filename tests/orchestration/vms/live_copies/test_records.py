@@ -49,7 +49,7 @@ def test_a_pool_without_overlays_is_refused_with_a_remedy():
     )
     with pytest.raises(VmInvalidError) as refusal:
         check_pools({"local": ceph}, vm_with(None))
-    assert "--pool" in refusal.value.remedy
+    assert "--staging-pool" in refusal.value.remedy
 
 
 def test_the_writes_of_successive_qemus_add_up():

@@ -51,6 +51,7 @@ const TASKS = {
   "site.test": "Testing %",
   "site.untrack": "Ending the tracking of changes for copies of %",
   "site.verify": "Verifying a round of %",
+  "source.move": "Moving the imported disks of % to their pool",
   "source.cancel": "Cancelling the import of %",
   "source.import": "Importing %",
   "source.take": "Taking % over from its source",

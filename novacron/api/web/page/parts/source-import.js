@@ -50,7 +50,7 @@ function describeVm(vm, { live }, isOnly) {
   return h(
     "div",
     { class: "view" },
-    h("strong", {}, vm.name),
+    h("strong", {}, vm.node && !isOnly ? `${vm.name}, on ${vm.node}` : vm.name),
     bulletBanner("bad", "Needs first:", vm.needs),
     omissions(vm.plan ?? {}),
     bulletBanner("warn", "Warnings:", vm.warnings),
@@ -65,8 +65,14 @@ function openImportForm(title, verb, fields, source, toRequest) {
     async check(values) {
       const request = toRequest(values);
       const { node, possible, vms } = await post(path`/sources/${source}/imports/plan`, request);
-      const verdict = possible ? `Nothing stands in the way. ${vms.length > 1 ? "The VMs arrive in this order" : "The VM arrives"} on ${node}.` : "Fix what is needed, and check again.";
-      return { content: [h("p", {}, verdict), vms.map((vm) => describeVm(vm, request, vms.length === 1))], isReady: possible };
+      const ready = vms.filter((vm) => vm.plan && !vm.needs.length);
+      const left = vms.filter((vm) => vm.needs.length).map((vm) => vm.name);
+      const verdict = possible
+        ? `Nothing stands in the way. ${vms.length > 1 ? "The VMs arrive in this order" : `The VM arrives on ${node}`}.`
+        : ready.length
+          ? `${count(ready.length, "VM")} can be imported now. Left at the source: ${left.join(", ")}.`
+          : "Fix what is needed, and check again.";
+      return { content: [h("p", {}, verdict), vms.map((vm) => describeVm(vm, request, vms.length === 1))], isReady: possible || ready.length > 0 };
     },
     submit: (values) => post(path`/sources/${source}/imports`, toRequest(values)),
   });
