@@ -7,7 +7,7 @@ import pytest
 
 from novacron.orchestration.sites.pairing import partner_releases
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.versions import SITES_SPEC_VERSION
+from novacron.vm.versions import SITES_SPEC_VERSION, WINDOWS_SPEC_VERSION
 from tests.orchestration.sites.recovery.test_two_sites import (
     TINY,
     done,
@@ -36,3 +36,24 @@ async def test_a_site_of_an_older_release_gets_no_round_that_it_could_not_promot
         await send_round(main, "dr", "web")
         await done(main, "vms", name="later", start=False, **TINY)
         assert vm_of(main, "later").vmgenid
+
+
+async def test_freezing_is_turned_off_only_once_the_other_site_can_keep_that(tmp_path, monkeypatch):
+    monkeypatch.setattr(partner_releases, "ANSWER_SECONDS", math.inf)
+    windows = {**TINY, "os": "windows", "firmware": "bios", "tpm": False, "start": False}
+    async with sites(tmp_path) as ([main], _):
+
+        async def advice():
+            findings = (await main.call("POST", "node/doctor"))["findings"]
+            return next(one["commands"] for one in findings if one["check"] == "freezing")
+
+        with patch.object(partner_releases, "SPEC_VERSION", WINDOWS_SPEC_VERSION - 1):
+            await done(main, "vms", name="web", tags=["prod"], **windows)
+            await protect(main, "web", every_seconds=3600)
+            with pytest.raises(AssertionError, match="409.*cannot turn off freezing for web"):
+                await main.call("PATCH", "vms/web", freeze_sites=False)
+            await send_round(main, "dr", "web")
+        assert await advice() == ["novacron vm edit web --no-freeze-sites"]
+        await main.call("PATCH", "vms/web", freeze_sites=False)
+        await send_round(main, "dr", "web")
+        assert await advice() == []
