@@ -9,9 +9,9 @@ import re
 import tempfile
 from pathlib import Path
 
-from guest.debian import PARTITION_START_SECTOR, SECTOR_BYTES
 from novacron.units import GIB, KIB, MIB
 from tests.host.builds import run
+from tests.host.matrix.debian_disks import copy_with_files, debugfs, partition
 
 READY = "the shop is open"
 FOLDERS = ("/srv/root", "/srv/data")
@@ -74,55 +74,20 @@ After=systemd-logind.service
 Type=oneshot
 ExecStart=/bin/sh /root/first-boot
 """
-_COLDPLUG = """\
-[Unit]
-Description=Finds only the disks, the power button and the agent's port
-DefaultDependencies=no
-Wants=systemd-udevd.service
-After=systemd-udevd-kernel.socket systemd-udevd-control.socket
-Before=sysinit.target
-[Service]
-Type=oneshot
-RemainAfterExit=yes
-ExecStart=udevadm trigger --action=add -s block -s input -s virtio-ports
-"""
 _FILES = {
     "/etc/fstab": (
         "LABEL=root / ext4 errors=remount-ro 0 0\n"
         "LABEL=data /srv/data ext4 x-systemd.device-timeout=30min 0 0\n"
     ),
     "/etc/systemd/system/shop.service": _UNIT,
-    "/etc/systemd/system/systemd-udev-trigger.service": _COLDPLUG,
     "/root/first-boot": _FIRST_BOOT,
     "/root/reader": _READER,
     "/root/writer": _WRITER,
-    # Under emulation, cloud-init would take most of each boot.
-    "/etc/cloud/cloud-init.disabled": "",
 }
-_MASKED = (
-    *("getty.target", "timers.target", "dev-hugepages.mount", "dev-mqueue.mount"),
-    *("sys-kernel-debug.mount", "sys-kernel-tracing.mount", "modprobe@.service"),
-    *("ssh.service", "networking.service", "e2scrub_reap.service", "systemd-sysctl.service"),
-    *("systemd-journal-flush.service", "systemd-modules-load.service"),
-)
-"""The story needs none of these, and each takes seconds under emulation."""
 
 
 def _ledger() -> bytes:
     return random.Random(1).randbytes(LEDGER_BYTES)
-
-
-def _debugfs(file_system: str, *orders: str, write: bool = False) -> None:
-    with tempfile.NamedTemporaryFile("w") as script:
-        script.write("".join(f"{order}\n" for order in orders))
-        script.flush()
-        said = run("debugfs", *(["-w"] if write else []), "-f", script.name, file_system)
-    # Its exit status is 0 whatever has failed.
-    assert not re.search(r"(?m)^(?!debugfs[: ]|Allocated inode|$)", said), said
-
-
-def _partition(disk: Path) -> str:
-    return f"{disk}?offset={PARTITION_START_SECTOR * SECTOR_BYTES}"
 
 
 def make_disks(debian: Path, directory: Path) -> list[Path]:
@@ -136,15 +101,12 @@ def make_disks(debian: Path, directory: Path) -> list[Path]:
     os.truncate(data, 2 * GIB)
     run("mke2fs", "-q", "-text4", "-Ldata", "-Elazy_itable_init=0", "-d", tree, data)
 
-    run("qemu-img", "convert", "-O", "raw", debian, root)
-    orders = ["rm /etc/fstab", *(f"mkdir {folder}" for folder in FOLDERS)]
+    copy_with_files(debian, root, _FILES, masked=["networking.service"])
+    orders = [f"mkdir {folder}" for folder in FOLDERS]
     orders += [f"write {tree / name} {FOLDERS[0]}/{name}" for name in ("ledger", "obsolete")]
-    for number, (path, text) in enumerate(_FILES.items()):
-        (local := directory / f"file-{number}").write_text(text)
-        orders.append(f"write {local} {path}")
-    orders += ["cd /etc/systemd/system", *(f"symlink {unit} /dev/null" for unit in _MASKED)]
-    orders += ["cd multi-user.target.wants", "symlink shop.service ../shop.service"]
-    _debugfs(_partition(root), *orders, write=True)
+    orders.append("cd /etc/systemd/system/multi-user.target.wants")
+    orders.append("symlink shop.service ../shop.service")
+    debugfs(partition(root), *orders, write=True)
     return [root, data]
 
 
@@ -163,12 +125,12 @@ def checksums_on(disks: list[Path]) -> dict[str, str]:
         tree, raw = Path(name, "tree"), Path(name, "data.raw")
         tree.mkdir()
         run("qemu-img", "convert", "--force-share", "-O", "raw", disks[1], raw)
-        for file_system in (_partition(disks[0]), str(raw)):
+        for file_system in (partition(disks[0]), str(raw)):
             header = run("dumpe2fs", "-h", file_system)
             assert "needs_recovery" not in header
             assert re.search(r"(?m)^Mount count: +1$", header), header
-        _debugfs(_partition(disks[0]), f"rdump /{' /'.join(COMPARED)} {tree}")
-        _debugfs(str(raw), f"rdump / {tree}{FOLDERS[1]}")
+        debugfs(partition(disks[0]), f"rdump /{' /'.join(COMPARED)} {tree}")
+        debugfs(str(raw), f"rdump / {tree}{FOLDERS[1]}")
         return {
             f"/{path.relative_to(tree)}": checksum(path.read_bytes())
             for path in tree.rglob("*")
