@@ -139,7 +139,7 @@ class VmSummary(ListedSettings):
 class DiskView(TypedDict):
     """A disk of a VM."""
 
-    name: Annotated[str, "The disk's name, also the serial number that the guest sees."]
+    name: Annotated[str, "The disk's name. Without `serial`, also its serial number."]
     kind: Annotated[Literal["disk", "cdrom", "seed"], "Disk type; seed: cloud-init data."]
     pool: str
     size_bytes: Annotated[int, "Virtual size of the disk, as seen by the guest."]
@@ -156,6 +156,8 @@ class DiskView(TypedDict):
     managed_by: NotRequired[ManagedBy]
     snapshot_bytes: NotRequired[int]
     """What a snapshot, restore or clone of the disk takes at once; absent if its pool is thin."""
+    serial: NotRequired[str]
+    """The serial number that the disk has kept from another hypervisor, if any."""
 
 
 class NicView(TypedDict):
@@ -168,7 +170,7 @@ class NicView(TypedDict):
     network: NotRequired[Annotated[str | None, "Name of the NIC's guest network, if any."]]
     addresses: NotRequired[Annotated[list[str], "The IP addresses that are reserved for the NIC."]]
     mtu: NotRequired[Annotated[int | None, "The NIC's MTU; null outside guest networks."]]
-    name: NotRequired[Annotated[str, "The NIC's name, net0 to net3."]]
+    name: NotRequired[Annotated[str, "The NIC's name, net0 to net9."]]
     model: NotRequired[Annotated[Literal["virtio", "e1000e"], Default("virtio")]]
     """The device that the guest sees."""
     queues: NotRequired[Annotated[int, "The number of virtio queue pairs.", Default(1)]]
@@ -185,6 +187,10 @@ class NicView(TypedDict):
     """For a user NIC: whether the guest may reach the host's loopback."""
     publishes: NotRequired[Annotated[bool, "Whether the VM's published ports lead to it."]]
     managed_by: NotRequired[ManagedBy]
+    kept_address: NotRequired[str]
+    """The PCI address that the NIC has kept from another hypervisor, if any, such as 00:12.0."""
+    kept_name: NotRequired[str]
+    """The name that udev in a Linux guest derives from `kept_address`, such as ens18."""
 
 
 class SnapshotView(TypedDict):

@@ -53,6 +53,7 @@ def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
     elif firewall["stored_rules"] or "deny" in (firewall["inbound"], firewall["outbound"]):
         remarks.append("Without the firewall, which filters nothing outside guest networks.")
     remarks += (*_remarks_on_devices(state), *_remarks_on_relations(cluster, state))
+    remarks += _remarks_on_kept(vm)
     state |= {"node": None, "cpu_model": state["cpu_model"] or None}
     if vm.get("cpu_flags"):  # Written out, the model would lose them when the VM is created again.
         state["cpu_model"] = as_auto(state["cpu_model"])
@@ -112,6 +113,15 @@ def _remarks_on_devices(state: View) -> Iterator[str]:
             yield f"On a new VM, NIC {nic['name']} is net{number}."
     if (holder := publishing_nic(state)) and (usual := port_nic(nics)) and holder != usual:
         yield f"The published ports lead to the NIC on {attachment(holder)}, but on a new VM to that on {attachment(usual)}."
+
+
+def _remarks_on_kept(vm: responses.Vm) -> Iterator[str]:
+    for nic in vm["nics"]:
+        if address := nic.get("kept_address"):
+            yield f"Without the PCI address {address} of NIC {nic['name']}, which only an import keeps."
+    for disk in vm["disks"]:
+        if disk.get("serial"):
+            yield f"Without the serial number of disk {disk['name']}, which only an import keeps."
 
 
 def _remarks_on_relations(cluster: Cluster, state: View) -> Iterator[str]:

@@ -43,6 +43,7 @@ def _nic_fields(nic: responses.NicView, loopback_why: str) -> dict[str, object]:
         name: nic.get(name)
         for name in ("kind", "network", "bridge", "mac", "addresses", "mtu", "name", "model")
     }
+    fields |= {name: nic.get(name) for name in ("kept_address", "kept_name")}
     if nic.get("network"):
         limit = nic["limit_bits_per_second"]
         fields |= {"queues": nic["queues"], "anti_spoofing": nic["anti_spoofing"]}

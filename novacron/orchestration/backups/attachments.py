@@ -28,6 +28,7 @@ class BackupAttachments:
 
     def __init__(self, host: Host, library: BackupLibrary, directory: Path) -> None:
         self._power = host.power
+        self._hypervisor = host.hypervisor
         self._directory = directory
         self._sources = BackupSources("attach", library, host.hypervisor)
         self._chains: dict[str, BackupChain] = {}
@@ -66,7 +67,7 @@ class BackupAttachments:
             await trio.to_thread.run_sync(self._save, vm.id, chain)
             self._chains[vm.id] = chain
             await self._sources.serve(vm.id, vm.name, [chain])
-            await attached_backup.attach(guest, chain)
+            await attached_backup.attach(guest, await self._hypervisor.hardware(vm), chain)
 
     async def detach(self, id: VmId) -> None:
         """The calling task holds the VM. Raises VmConflictError if the guest holds on."""

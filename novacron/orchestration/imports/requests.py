@@ -13,6 +13,7 @@ from novacron.orchestration.frame.requests import (
 )
 from novacron.units import MIB
 from novacron.vm.settings import FULL_NAME_PATTERN, SETTINGS
+from novacron.vm.spec import MAX_NICS
 
 _NETWORK = FULL_NAME_PATTERN.strip("^$")
 
@@ -25,8 +26,8 @@ class ImportOptions(Request):
     )
     networks: str | None = Field(
         None,
-        pattern=rf"^{_NETWORK}(,{_NETWORK}){{0,3}}$",
-        description="A network for each NIC of a foreign VM, up to four, separated by commas. Null: the default network, for the first NIC.",
+        pattern=rf"^{_NETWORK}(,{_NETWORK}){{0,{MAX_NICS - 1}}}$",
+        description=f"A network for each NIC of a foreign VM, up to {MAX_NICS}, separated by commas. Null: the default network, for the first NIC.",
     )
     cpus: int | None = Field(
         None, description="Overrides a foreign VM's vCPUs.", **SETTINGS["cpus"].setting.limits

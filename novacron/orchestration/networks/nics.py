@@ -34,6 +34,7 @@ from novacron.units import VmId
 from novacron.vm.cloud_init.network_config import network_config
 from novacron.vm.cloud_init.seed import overwrite_open_seed
 from novacron.vm.devices.boot_order import boot_name
+from novacron.vm.devices.nic import check_hot_pluggable
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.live import nic_hot_plug
 from novacron.vm.networks.drivers import driver_of
@@ -160,6 +161,8 @@ class Nics:
 
     async def _check_new_nic(self, vm: Vm, request: NewNic, arguments: AddNicTask) -> Vm:
         draft = _under_limits(await self._reservations.draft_nic(vm, request), vm, arguments)
+        if self._power.state(vm.id).has_qemu:
+            check_hot_pluggable(draft, vm, f"cannot add a NIC to {vm.name}")
         after = _with_new_nic(vm, await self._with_ring(draft, vm), arguments.managed_by)
         await self._admission.admit(after, Purpose.EDIT, before=vm)
         return after
@@ -437,6 +440,8 @@ def _changed_settings(request: EditNic) -> tuple[dict[str, Any], dict[str, int]]
 
 def _check_removable(vm: Vm, nic: Nic, guest: Guest | None) -> None:
     _check_no_published_ports(vm, nic)
+    if guest is not None:
+        check_hot_pluggable(nic, vm, f"cannot remove the NIC {nic.mac} of {vm.name}")
     if guest is not None and guest.state == "paused":
         # QEMU cannot withdraw the request, which the guest would obey once resumed.
         raise VmConflictError(

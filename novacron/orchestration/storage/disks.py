@@ -42,6 +42,7 @@ from novacron.tasks.references import find
 from novacron.tasks.rollback import Trashed
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
+from novacron.vm.devices.drive import keepable_serial
 from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.devices.registry import drive_of, writable_disks
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnresponsiveError
@@ -587,6 +588,8 @@ def _returning_disk(entry: TrashEntry, name: str | None) -> Disk:
     # A restore may have brought back an earlier state of the disk under its old id.
     changes = {"id": entry.id, "name": name or old.name, "slot": free_disk_slot(entry.vm)}
     changes["build"] = ""
+    # It may return beside the disk that has replaced it.
+    changes["serial"] = keepable_serial(old.serial, entry.vm.disks)
     return device_limits.returning(old, entry.vm).model_copy(update=changes)
 
 
@@ -629,6 +632,13 @@ def _check_new_disk_name(vm: Vm, name: str) -> None:
         raise VmConflictError(
             f"{vm.name} already has a disk named {name}", remedy="choose another name"
         )
+    for disk in vm.disks:
+        if disk.serial[:MAX_NAME_LENGTH] == name:
+            raise VmConflictError(
+                f"cannot name a disk of {vm.name} {name}",
+                why=f"that would be its serial number, which the disk {disk.name} has",
+                remedy="choose another name",
+            )
 
 
 def _new_size(vm: Vm, disk: Disk, arguments: ResizeDiskTask) -> int:

@@ -36,6 +36,7 @@ from novacron.vm.devices.firmware import (
     variables_file,
     with_firmware,
 )
+from novacron.vm.devices.nic_names import notes_on_renames
 from novacron.vm.devices.registry import devices_of, validate_devices
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Snapshot, Vm
@@ -215,6 +216,8 @@ class FirmwareChanges:
         trashed = trash_entries_of_vm(with_new_firmware(vm))[-1]
         if consumed is None:
             notes = notes + _consequences(vm, changed)
+        else:
+            notes = notes + notes_on_renames(vm, changed)
         warning = as_warning(notes + await notes_on_secure_boot(pools, changed))
         async with context.committing(_result(changed, [trashed], warning)) as commit:
             await self._host.inventory.modify(vm.id, with_new_firmware, commit)
@@ -272,8 +275,8 @@ def _consequences(before: Vm, after: Vm) -> list[str]:
     notes = []
     if before.firmware != after.firmware:
         notes.append(f"the guest boots only if it has a boot loader for {after.firmware.upper()}")
-    if before.chipset != after.chipset:
-        notes.append("the guest's NICs may get other names on this chipset")
+    if before.chipset != after.chipset and before.nics:
+        notes += notes_on_renames(before, after) or ["the guest's NICs get other PCI addresses"]
     return notes + [note for one in devices_of(before) if (note := one.note_on_firmware_change)]
 
 

@@ -39,6 +39,7 @@ from novacron.tasks import conditions
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
 from novacron.units import VmId
+from novacron.vm.devices.nic_names import notes_on_renames
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import hot_plug
@@ -289,6 +290,7 @@ class VmService:
         growth = await self.growth.apply(before, saved, caller) if resizes else None
         shown = await self.view(id)
         notes = self._fence.risks_of(saved) if before.on_node_loss != saved.on_node_loss else []
+        notes = [*notes, *notes_on_renames(before, saved)]
         if isinstance(growth, Task):
             shown["growth_task"] = growth.id
             notes = [f"the VM is still growing; see `novacron task show {growth.id[:8]}`", *notes]

@@ -12,14 +12,17 @@ from novacron.pacing import clock
 from novacron.parsing.project_names import project_of
 from novacron.tasks.kinds import holding_of
 from novacron.vm.devices.boot_order import boot_name
+from novacron.vm.devices.drive import serial_of
 from novacron.vm.devices.nic import nic_of
+from novacron.vm.devices.nic_names import pci_address, udev_name
+from novacron.vm.devices.pci import kept_place
 from novacron.vm.networks.trunks import format_trunk
 from novacron.vm.qemu import loopback_guard, run_records
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.cpu_flags import flags_of
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import QEMU_NIC_RING, SETTINGS
-from novacron.vm.spec import BackupChain, Image, Nic, Publish, SourceExport, Vm
+from novacron.vm.spec import BackupChain, Disk, Image, Nic, Publish, SourceExport, Vm
 from novacron.vm.storage.backup_chains import halted_remedy, imported_disks, restoring_disks
 
 if TYPE_CHECKING:
@@ -114,26 +117,7 @@ def details(
     """Add a VM's details to its summary. *used*: allocated bytes by disk id."""
     return {
         **listed,
-        "disks": [
-            {
-                "name": disk.name,
-                "kind": disk.kind,
-                "bus": disk.bus if disk.kind == "disk" else None,
-                "pool": disk.pool,
-                "size_bytes": disk.size_bytes,
-                "used_bytes": used.get(disk.id, 0),
-                "format": disk.format,
-                "image": disk.image,
-                "limit_iops": disk.limit_iops or None,
-                "limit_bytes_per_second": disk.limit_bytes_per_second or None,
-                "imposed_iops": _imposed(disk.limit_iops, disk.imposed_iops),
-                "imposed_bytes_per_second": _imposed(
-                    disk.limit_bytes_per_second, disk.imposed_bytes_per_second
-                ),
-                "managed_by": vm.managed_by.get(disk.id),
-            }
-            for disk in vm.disks
-        ],
+        "disks": [_disk_view(disk, vm, used.get(disk.id, 0)) for disk in vm.disks],
         "nics": [
             nic_view(nic, vm)
             | {"publishes": bool(nic.publish), "managed_by": vm.managed_by.get(nic.id)}
@@ -220,9 +204,32 @@ def live_import_view(
     }
 
 
+def _disk_view(disk: Disk, vm: Vm, used_bytes: int) -> responses.DiskView:
+    shown: responses.DiskView = {
+        "name": disk.name,
+        "kind": disk.kind,
+        "bus": disk.bus if disk.kind == "disk" else None,
+        "pool": disk.pool,
+        "size_bytes": disk.size_bytes,
+        "used_bytes": used_bytes,
+        "format": disk.format,
+        "image": disk.image,
+        "limit_iops": disk.limit_iops or None,
+        "limit_bytes_per_second": disk.limit_bytes_per_second or None,
+        "imposed_iops": _imposed(disk.limit_iops, disk.imposed_iops),
+        "imposed_bytes_per_second": _imposed(
+            disk.limit_bytes_per_second, disk.imposed_bytes_per_second
+        ),
+        "managed_by": vm.managed_by.get(disk.id),
+    }
+    if disk.serial:
+        shown["serial"] = serial_of(disk)
+    return shown
+
+
 def nic_view(nic: Nic, vm: Vm) -> responses.NicView:
     """Return a NIC's fields. Those that its kind of network lacks are null or false."""
-    return {
+    shown: responses.NicView = {
         "name": boot_name(nic),
         "model": nic.model,
         "kind": nic.kind,
@@ -239,6 +246,9 @@ def nic_view(nic: Nic, vm: Vm) -> responses.NicView:
         "trunk": format_trunk(nic.trunk) or None,
         "host_loopback": nic.kind == "user" and nic.host_loopback,
     }
+    if kept_place(vm, nic):
+        shown["kept_address"], shown["kept_name"] = pci_address(vm, nic), udev_name(vm, nic)
+    return shown
 
 
 def _imposed(limit: int, above_own: int | None) -> int | None:

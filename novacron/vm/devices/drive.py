@@ -10,6 +10,7 @@ from typing import Any, ClassVar
 
 from novacron.vm.devices import pci
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_pattern
+from novacron.vm.errors import VmInvalidError
 from novacron.vm.qemu import io_threads
 from novacron.vm.qemu.command_line import Option, encode_compact_json, encode_qemu_key_values
 from novacron.vm.qemu.disk_io import DiskIo
@@ -39,6 +40,18 @@ def keepable_serial(serial: str, others: Iterable[Disk] = ()) -> str:
     taken = {BACKUP_SERIAL, *(serial_of(disk)[:MAX_SERIAL_CHARACTERS] for disk in others)}
     is_valid = re.fullmatch(SERIAL_PATTERN, serial) and serial.strip()
     return serial if is_valid and serial[:MAX_SERIAL_CHARACTERS] not in taken else ""
+
+
+def check_serials(disks: Sequence[Disk]) -> None:
+    """Raise VmInvalidError if a kept serial number would not lead to its disk alone."""
+    for disk in disks:
+        others = [one for one in disks if one is not disk and one.kind != "cdrom"]
+        if disk.serial and not keepable_serial(disk.serial, others):
+            raise VmInvalidError(
+                f"two disks cannot have the serial number {disk.serial}",
+                why=f"the disk {disk.name} has kept it from its import, and a new disk has its name as serial number",
+                remedy="give the new disk another name",
+            )
 
 
 class Drive(Device):

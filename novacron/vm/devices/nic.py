@@ -8,14 +8,16 @@ from typing import Any, ClassVar
 from novacron.vm.devices import pci
 from novacron.vm.devices.boot_order import boot_arguments
 from novacron.vm.devices.device import Device, LaunchContext, check_pattern
-from novacron.vm.errors import VmInvalidError
+from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.qemu.command_line import Option
-from novacron.vm.settings import NIC_RINGS
+from novacron.vm.settings import MAX_NIC_QUEUES, NIC_RINGS
 from novacron.vm.spec import NIC_SLOTS, Hardware, Nic, Vm
 
 QUEUES = range(1, 9)
 """In a NIC's own record, as every release takes them. ``Hardware.nic_queues`` overrides that."""
+MAX_QUEUES_IN_ALL = 4 * MAX_NIC_QUEUES
+"""The launcher passes that many taps to QEMU: see MAX_PASSED_FDS in launcher.h."""
 MTUS = range(576, 65536)
 
 _HOST_DEPENDENT_FEATURES = {
@@ -168,6 +170,27 @@ def check_queues_apply(vm: Vm) -> None:
             f"the NICs of {vm.name} cannot have {vm.nic_queues} queues",
             why="the user network and the model e1000e have only one",
             remedy="use a virtio NIC with --bridge or --network, or set --nic-queues 0",
+        )
+
+
+def check_queue_total(hardware: Hardware) -> None:
+    """Raise VmInvalidError if the NICs would have too many queues at the VM's next start."""
+    nics = nics_of(hardware.model_copy(update={"plugged_cpus": 0}))
+    if (total := sum(nic.tap_count for nic in nics)) > MAX_QUEUES_IN_ALL:
+        raise VmInvalidError(
+            f"the NICs of a VM cannot have {total} queues in all",
+            why=f"the limit is {MAX_QUEUES_IN_ALL}",
+            remedy=f"set --nic-queues to at most {MAX_QUEUES_IN_ALL // len(nics)}",
+        )
+
+
+def check_hot_pluggable(nic: Nic, vm: Vm, what: str) -> None:
+    """Raise VmConflictError if *nic* cannot come or go while *vm* runs."""
+    if not nic_of(nic, vm).hot_pluggable:
+        raise VmConflictError(
+            what,
+            why=f"net{nic.number()} has kept an address on the root bus of q35, which has no hot plug",
+            remedy=f"stop {vm.name} first",
         )
 
 

@@ -84,11 +84,13 @@ def udev_name(hardware: Hardware, nic: Nic) -> str:
     return buses_of(hardware).name(path_of(hardware, nic), place.acpi_index if place else 0)
 
 
-def renamed_nics(before: Hardware, after: Hardware) -> list[str]:
-    """Describe each NIC whose name differs between two hardwares, as "net0 from ens18 to ens3"."""
+def notes_on_renames(before: Hardware, after: Hardware) -> list[str]:
+    """Return a note that lists the NICs whose names a change of the hardware alters, if any."""
     names = {nic.slot: udev_name(before, nic) for nic in before.nics}
-    return [
+    renames = [
         f"net{nic.number()} from {old} to {new}"
         for nic in after.nics
         if (old := names.get(nic.slot)) and old != (new := udev_name(after, nic))
     ]
+    note = f"unless the guest finds its NICs by MAC address, Linux renames {', '.join(renames)}"
+    return [note] if renames else []

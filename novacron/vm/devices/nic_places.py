@@ -35,8 +35,9 @@ class FormerPlace(Record):
 
     @property
     def name(self) -> str:
-        """What udev called the NIC there; empty if its path leads through an unknown bridge."""
-        if not self.path or (self.path[:-1] and self.path[:-1] not in self.buses.bridges):
+        """What udev called the NIC there; empty if its path contradicts the bridges."""
+        bridges, bus = self.buses.bridges, self.path[:-1]
+        if not self.path or self.path in bridges or (bus and bus not in bridges):
             return ""
         return self.buses.name(self.path, self.acpi_index, multifunction=self.multifunction)
 

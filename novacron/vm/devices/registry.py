@@ -21,13 +21,13 @@ from novacron.vm.devices.device import (
 )
 from novacron.vm.devices.disk import VirtioDisk
 from novacron.vm.devices.display import VncDisplay
-from novacron.vm.devices.drive import Drive
+from novacron.vm.devices.drive import Drive, check_serials
 from novacron.vm.devices.emulated_disks import SataDisk, ScsiDisk
 from novacron.vm.devices.firmware import VARIABLES_NAME, Uefi
 from novacron.vm.devices.growth import PluggedResources
 from novacron.vm.devices.identity import GenerationId, GuestUuid
 from novacron.vm.devices.kernel import DirectKernel
-from novacron.vm.devices.nic import nics_of
+from novacron.vm.devices.nic import check_queue_total, nics_of
 from novacron.vm.devices.nic_places import check_layout
 from novacron.vm.devices.onboard import OnboardDevices
 from novacron.vm.devices.passthrough import PciPassthrough
@@ -179,12 +179,14 @@ def validate_devices(hardware: Hardware) -> None:
     devices = list(devices_of(hardware))
     for device in devices:
         device.validate_spec()
+    check_queue_total(hardware)
     pci.check_distinct(slot for device in devices for slot in device.occupied_pci_slots())
     for name, count in Counter(disk.name for disk in hardware.disks).items():
         if count > 1:
             raise VmInvalidError(
                 f"{count} disks are named {name}", remedy="give each disk a unique name"
             )
+    check_serials(hardware.disks)
 
 
 def check_host(vm: Vm, allowed_bridges: tuple[str, ...]) -> None:

@@ -8,19 +8,20 @@ from __future__ import annotations
 import contextlib
 from typing import Final
 
-from novacron.vm.devices.pci import BACKUP_SLOT
+from novacron.vm.devices.drive import BACKUP_SERIAL
+from novacron.vm.devices.pci import BACKUP_SLOT, address_arguments
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live import hot_plug
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS
 from novacron.vm.qemu.disk_errors import ATTACHED_BACKUP_NODE
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
-from novacron.vm.spec import BackupChain
+from novacron.vm.spec import BackupChain, Hardware
 from novacron.vm.storage import backup_chains, block_nodes
 
 DEVICE: Final = "attached-backup"
 NODE: Final = ATTACHED_BACKUP_NODE
-SERIAL: Final = "novacron_backup"  # no disk can have this name
+SERIAL: Final = BACKUP_SERIAL
 FD_SET: Final = 1000  # with the downloaded file of a disk that release 3012f1f5 has attached
 
 
@@ -38,12 +39,12 @@ async def check_detached(guest: Guest, what: str) -> None:
         )
 
 
-async def attach(guest: Guest, chain: BackupChain) -> None:
+async def attach(guest: Guest, running: Hardware, chain: BackupChain) -> None:
     """Attach a disk whose files are being served."""
     for node in backup_chains.blockdevs(chain, backup_chains.ATTACH_SOCKET, NODE):
         await guest.execute("blockdev-add", node, within=IO_TIMEOUT_SECONDS)
     device = {"driver": "virtio-blk-pci", "id": DEVICE, "drive": NODE, "serial": SERIAL}
-    await guest.execute("device_add", device | {"bus": "pci.0", "addr": f"{BACKUP_SLOT:#x}"})
+    await guest.execute("device_add", device | address_arguments(running, BACKUP_SLOT))
 
 
 async def detach(guest: Guest) -> None:

@@ -34,6 +34,7 @@ FIELDS = {
             "plugged_cpus dimms restart_needed generation_id": "status of the running guest",
             "created_at taken earlier_takeover move generation ancestors former_names": "history",
             "copied_from inherits_rules former_after": "history of its restores and start order",
+            "pci_layout": "a remark names it",
             "importing leftovers": "work in progress",
             "managed_by": "the file's own name sets it",
         },
@@ -44,7 +45,7 @@ FIELDS = {
         {
             "name": "the entry's name",
             "id file format slot": "the node derives it",
-            "imposed_iops imposed_bytes_per_second": "a remark names it",
+            "imposed_iops imposed_bytes_per_second serial": "a remark names it",
             "restoring": "work in progress",
             "build": "part of the instance id, which the closing remark names",
         },

@@ -106,8 +106,8 @@ async def test_nics_of_a_stopped_vm(new_data_directory, tmp_path):
         assert listed["networks"] == ["office", "backend"]
         await add(parts, "other")
         await add(parts, "user")
-        with pytest.raises(VmConflictError, match="at most 4"):
-            await add(parts, "third")
+        assert (await add(parts, "third"))["nic"]["name"] == "net4"
+        await remove(parts, "third")
         with pytest.raises(VmNotFoundError, match="office"):
             await remove(parts, "third")
         with pytest.raises(VmInvalidError):

@@ -100,7 +100,7 @@ var (
 		{name: "anti_spoofing", api: "anti_spoofing", kind: flag, standard: true, description: "Drop frames from other MAC and IP addresses, in a guest network. A router needs false. Default: true."},
 		{name: "rate_limit", api: "limit_bits_per_second", kind: bitRate, description: "In each direction, such as 100Mbit; 0: no limit. Omitted: unchanged."},
 		{name: "trunk", api: "trunk", kind: trunk, standard: "", description: "The VLANs whose tagged frames pass, such as 10,20-29, or all. Needs a lan whose trunk allows them, and anti_spoofing false."},
-		{name: "name", computed: true, description: "net0 to net3, as boot_order names it."},
+		{name: "name", computed: true, description: "net0 to net9, as boot_order names it."},
 		{name: "kind", computed: true, description: "user, bridge, lan or private."},
 	}
 

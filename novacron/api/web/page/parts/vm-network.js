@@ -69,7 +69,7 @@ function nicTable(vm) {
     { title: "Network", cell: (nic) => [nic.network ? link(nicNetwork(nic), "networks", nic.network) : nicNetwork(nic), note(remark(nic)), note(nic.trunk && `Trunk: VLANs ${nic.trunk}`)] },
     { title: "Addresses", wraps: true, cell: (nic) => list(nic.addresses ?? []) },
     { title: "MAC address", minor: true, value: (nic) => nic.mac },
-    { title: "Device", minor: true, cell: (nic) => [nic.name, note(nic.model), note(nic.queues > 1 && `${nic.queues} queues`)] },
+    { title: "Device", minor: true, cell: (nic) => [nic.name, note(nic.model), note(nic.kept_name && `Kept: ${nic.kept_name} at ${nic.kept_address}`), note(nic.queues > 1 && `${nic.queues} queues`)] },
     { title: "Rate limit", minor: true, cell: (nic) => bitRate(nic.limit_bits_per_second || null) },
     { end: true, cell: (nic) => [nic.network && actionButton("Edit NIC", () => edit(nic)), actionButton("Remove NIC", () => remove(nic))] },
   ];

@@ -177,7 +177,7 @@ function disksTab(vm) {
       prepare("DELETE", path`/vms/${vm.id}/disks/${disk.name}`),
     );
   const columns = [
-    { title: "Name", cell: (disk) => [disk.name, note(formatLimits(disk) && `Limit: ${formatLimits(disk)}`)] },
+    { title: "Name", cell: (disk) => [disk.name, note(disk.serial && `Serial number: ${disk.serial}`), note(formatLimits(disk) && `Limit: ${formatLimits(disk)}`)] },
     { title: "Kind", minor: true, cell: (disk) => [disk.kind, note(disk.kind === "cdrom" ? (disk.image ? isoName(vm, disk) : "empty") : disk.kind === "seed" ? "cloud-init" : disk.bus)] },
     { title: "Pool", minor: true, value: (disk) => disk.pool },
     { title: "Size", cell: (disk) => bytes(disk.size_bytes) },
