@@ -12,7 +12,7 @@ import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TypeVar
 
-from novacron.vm.foreign.meaningless import Meaningless
+from novacron.vm.foreign.entries import Meaningless
 from novacron.vm.foreign.model import parse_count
 
 T = TypeVar("T")
@@ -184,7 +184,9 @@ class Element:
             if child.is_lost or child.is_meaningless():
                 continue
             listed, path = child._place()
-            has_place = child._is_visited or listed.leads_through(path)
+            # The first part of a key such as disk.EnableUUID would not tell what is lost.
+            is_prefix = child._separator == "."
+            has_place = child._is_visited or is_prefix or listed.leads_through(path)
             if not (child._is_read or child.has_meaningless_value()):
                 if child.value or not has_place:
                     yield child
@@ -195,7 +197,7 @@ class Element:
     def _place(self) -> tuple[Meaningless, str]:
         """Return the list that applies to the element, and its path in that list."""
         if self._meaningless is not None or self.parent is None:
-            return self._meaningless or Meaningless(""), ""
+            return self._meaningless or Meaningless(), ""
         listed, path = self.parent._place()
         return listed, f"{path}/{self.name.lower()}".removeprefix("/")
 

@@ -11,6 +11,7 @@ from novacron.vm.foreign.model import (
     AIO_MODES,
     CACHE_MODES,
     DISK_FORMATS,
+    LOST_SPICE,
     BootDevice,
     Clock,
     ForeignDisk,
@@ -66,7 +67,20 @@ def read_domain(domain: Element) -> ForeignVm:
         uuid=read_uuid(domain.one("uuid")),
         vmgenid=bool(domain.look("genid")) or None,
     )
+    _note_lesser_losses(domain, vm.memory_bytes)
     return scheduling.of_libvirt(vm, domain)
+
+
+def _note_lesser_losses(domain: Element, memory_bytes: int) -> None:
+    for screen in domain.look("devices/graphics"):
+        if screen.peek("@type") == "spice":
+            screen.lose(LOST_SPICE)
+    for port in domain.look("devices/serial")[1:]:
+        port.lose("the serial ports after the first")
+    if domain.look("currentMemory"):
+        unit_bytes = _unit_bytes(domain.peek("currentMemory/@unit"))
+        if 0 < domain.count("currentMemory", "<currentMemory>", "0") * unit_bytes < memory_bytes:
+            domain.note("the balloon's size: the guest gets all of the VM's memory")
 
 
 def _unit_bytes(unit: str) -> int:
@@ -193,12 +207,13 @@ def _read_nics(domain: Element) -> dict[Element, ForeignNic]:
 
 def _with_segment(nic: ForeignNic, interface: Element) -> ForeignNic:
     # A running domain also names the bridge or device that its network has chosen.
-    names = {key: interface.text(f"source/@{key}") for key in ("network", "bridge", "dev")}
-    kind = next((key for key, name in names.items() if name), "")
+    kind = next(
+        (key for key in ("network", "bridge", "dev") if interface.peek(f"source/@{key}")), ""
+    )
     groups = map(interface.text, ("source/@portgroup", "virtualport/parameters/@profileid"))
     tagging = read_tagging(interface.one("vlan"))
     return nic._replace(
-        network=names.get(kind, ""),
+        network=kind and interface.text(f"source/@{kind}"),
         network_kind=kind,
         port_group="/".join(filter(None, groups)),
         vlan=tagging.vlan,

@@ -21,6 +21,7 @@ CACHE_MODES = {"default": ""} | {
     name: name for name in ("none", "directsync", "writeback", "writethrough", "unsafe")
 }
 AIO_MODES = {"default": ""} | {name: name for name in ("native", "threads", "io_uring")}
+LOST_SPICE = "the SPICE console: the VM has a VNC screen"
 
 
 class ForeignDisk(Record):

@@ -36,6 +36,8 @@ def read_ovf(envelope: Element) -> ForeignVm:
         tpm.known_as(meaningless.OVF_TPM, "the TPM")
     devices: dict[Element, BootDevice] = {**{one.item: one.disk for one in drives}, **nics}
     for item in items:
+        if item.peek("Config/enable3DSupport") == "true":
+            item.note("the 3D acceleration of the screen")
         if not item.is_known() and not item.is_meaningless():
             item.lose(f"device {title_of(item)}")
     settings = hardware.one("Config").known_as(meaningless.OVF_SETTINGS)

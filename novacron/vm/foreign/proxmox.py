@@ -13,6 +13,7 @@ from novacron.vm.foreign.model import (
     AIO_MODES,
     CACHE_MODES,
     DISK_FORMATS,
+    LOST_SPICE,
     BootDevice,
     Clock,
     ForeignDisk,
@@ -29,7 +30,7 @@ BUSES = ("virtio", "ide", "sata", "scsi")
 """Virtio disks come first, so that they keep their names in the guest."""
 DEFAULT_BOOT_BUSES = ("ide", "scsi", "virtio", "sata")
 WITH_OPTIONS = (
-    r"(ide|sata|scsi|virtio|net|efidisk|tpmstate)\d+|boot|memory|machine|cpu|agent|smbios1"
+    r"(ide|sata|scsi|virtio|net|efidisk|tpmstate)\d+|boot|memory|machine|cpu|agent|vga|smbios1"
 )
 ADAPTERS = ("virtio", "e1000", "rtl8139", "vmxnet3", "ne2k", "pcnet", "i825")
 SCSI_CONTROLLERS = {
@@ -88,6 +89,8 @@ def read_configuration(config: Element) -> ForeignVm:
         config.one(key).lose("the notes")
     if model := config.text("cpu") or config.text("cpu/cputype"):
         config.note(lost_cpu_model(model))
+    if (config.peek("vga/type") or config.peek("vga")).startswith("qxl"):
+        config.one("vga").lose(LOST_SPICE)
     disks = tuple(_read_disks(config))
     nics = tuple(nic_places.of_proxmox(_read_nic(one), config) for one in _numbered(config, "net"))
     cpus = config.count("cores", "cores", "1") * config.count("sockets", "sockets", "1")

@@ -189,7 +189,16 @@ def test_windows_may_lack_the_virtio_block_driver_beside_that_of_virtio_scsi():
             "uefi secure_boot tpm windows local",
             "vda, vdc, vdb",
             "vda, NIC 2, vdc",
-            [*UEFI_AND_TPM, "CPU model", "CD-ROM", "Asia/Tokyo", "VLAN 40", "iotune", "sound"],
+            [
+                *UEFI_AND_TPM,
+                "CPU model",
+                "CD-ROM",
+                "Asia/Tokyo",
+                "SPICE",
+                "VLAN 40",
+                "iotune",
+                "sound",
+            ],
         ),
         (
             "proxmox.conf",
