@@ -47,7 +47,8 @@ def add_source(args: argparse.Namespace) -> int:
     client = client_for(args)
     [(kind, address)] = drop_unset({kind: vars(args)[kind] for kind in _KINDS}).items()
     # A password is asked for only once the host is known to be the right one.
-    host_key = logins.given_host_key(args) or logins.confirm_host_key(args, client, address, kind)
+    host_key = logins.given_host_key(args, lambda: address)
+    host_key = host_key or logins.confirm_host_key(args, client, address, kind)
     credentials = logins.read_credentials(args, client)
     request = {"name": args.name, "kind": kind, "address": address, "host_key": host_key}
     source: responses.Source = client.post(
@@ -58,11 +59,14 @@ def add_source(args: argparse.Namespace) -> int:
 
 def edit_source(args: argparse.Namespace) -> int:
     client, path = client_for(args), source_path(args.name)
-    host_key = logins.given_host_key(args)
+
+    def address_of(old: responses.Source) -> str:
+        return args.host or f"{old['user']}@{join_address(old['host'], old['port'])}"
+
+    host_key = logins.given_host_key(args, lambda: address_of(client.get(path, "")))
     if args.new_host_key:
         old: responses.Source = client.get(path, "")
-        address = args.host or f"{old['user']}@{join_address(old['host'], old['port'])}"
-        host_key = logins.confirm_host_key(args, client, address, old["kind"])
+        host_key = logins.confirm_host_key(args, client, address_of(old), old["kind"])
     changes = {
         "address": args.host,
         "host_key": host_key,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import re
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,8 +16,11 @@ from novacron.cli.output.tables import cell
 from novacron.cli.people.prompts import ask, require_confidential
 from novacron.cli.sources.calls import SOURCE_TIMEOUT_SECONDS, parse_source_text
 from novacron.cli.stored import ArgumentError
-from novacron.cli.vm.arguments import read_file, read_secret
+from novacron.cli.vm.arguments import MAX_FILE_BYTES, read_file, read_secret
+from novacron.parsing.text import format_size
 from novacron.vm.cloud_init.text_files import read_text
+from novacron.vm.sources import known_hosts
+from novacron.vm.sources.destinations import parse_destination
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -36,16 +40,30 @@ CREDENTIAL_OPTIONS = (
 LOGIN_OPTIONS = (one_of(*HOST_KEY_OPTIONS), one_of(*CREDENTIAL_OPTIONS))
 
 
-def given_host_key(args: argparse.Namespace) -> str | None:
-    if args.host_key_file is None:
+def given_host_key(args: argparse.Namespace, address: Callable[[], str]) -> str | None:
+    """Return the request's ``host_key``. Of a known_hosts file, only keys of *address* are sent."""
+    if (name := args.host_key_file) is None:
         given: str | None = args.host_key
         return given
-    if "PRIVATE KEY" in (text := read_secret(args.host_key_file)):
+    what = f"cannot use {'standard input' if name == '-' else name} as a host key"
+    is_input = name == "-"
+    content = (
+        sys.stdin.buffer.read(MAX_FILE_BYTES + 1) if is_input else read_file(Path(name), "the file")
+    )
+    if len(content) > MAX_FILE_BYTES:  # Its start will not do, since its end may revoke a key.
+        why = f"it exceeds {format_size(MAX_FILE_BYTES)}"
+        raise ArgumentError(what, why=why, remedy="pass the output of `ssh-keygen -F HOST`")
+    text = read_text(content, f"read {name}").strip()
+    if "PRIVATE KEY" in text:
         raise ArgumentError(
-            f"cannot use {args.host_key_file} as a host key",
-            why="it holds a private key",
-            remedy="give the file that ends in .pub",
+            what, why="it holds a private key", remedy="give the file that ends in .pub"
         )
+    if known_hosts.is_known_hosts(text):
+        _, host, port = parse_destination(address())
+        text = "\n".join(known_hosts.trusted_keys(text, host, port, what))
+    if not 0 < len(text) <= known_hosts.MAX_SENT_CHARACTERS:
+        why = "it is too long for the keys of one host" if text else "it is empty"
+        raise ArgumentError(what, why=why, remedy="give the host's .pub file")
     return text
 
 

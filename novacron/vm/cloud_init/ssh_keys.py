@@ -29,12 +29,7 @@ def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
             "this is a PRIVATE key, which must never leave its owner's computer",
             f"{PUBLIC_KEY_REMEDY}; generate a new key pair if the private key may have been exposed",
         )
-    text = re.sub(
-        r"-{4} ?BEGIN SSH2 PUBLIC KEY ?-{4}\n(.*?)-{4} ?END SSH2 PUBLIC KEY ?-{4}",
-        lambda match: _from_rfc4716(match[1]),
-        "\n".join(line.strip() for line in text.replace("\xa0", " ").split("\n")),
-        flags=re.S,
-    )
+    text = as_openssh_lines(text)
     if "BEGIN " in text and "PUBLIC KEY-----" in text:
         raise _ssh_key_error(
             "the public key is not in OpenSSH format", "convert it: ssh-keygen -i -m PKCS8 -f FILE"
@@ -60,6 +55,16 @@ def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
     if not keys:
         raise _ssh_key_error("no public key found", PUBLIC_KEY_REMEDY)
     return tuple(keys)
+
+
+def as_openssh_lines(text: str) -> str:
+    """Return *text* with trimmed lines, and with one line for each key in the form of RFC 4716."""
+    return re.sub(
+        r"-{4} ?BEGIN SSH2 PUBLIC KEY ?-{4}\n(.*?)-{4} ?END SSH2 PUBLIC KEY ?-{4}",
+        lambda match: _from_rfc4716(match[1]),
+        "\n".join(line.strip() for line in text.replace("\xa0", " ").split("\n")),
+        flags=re.S,
+    )
 
 
 def _from_rfc4716(body: str) -> str:

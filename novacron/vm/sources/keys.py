@@ -1,4 +1,4 @@
-"""A source's destination and keys, as people give them and as ssh needs them.
+"""A source's keys, as people give them and as ssh needs them.
 
 Bad input raises VmInvalidError, whose words never repeat a secret.
 """
@@ -8,7 +8,6 @@ from __future__ import annotations
 import base64
 import contextlib
 import hashlib
-import ipaddress
 import re
 import subprocess
 from typing import Final
@@ -18,9 +17,13 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from novacron.pacing import stalls
+from novacron.vm.cloud_init.ssh_keys import as_openssh_lines
+from novacron.vm.cloud_init.text_files import read_text
 from novacron.vm.errors import VmInvalidError
+from novacron.vm.sources import known_hosts
+from novacron.vm.sources.destinations import check_destination
 from novacron.vm.sources.errors import SourceLoginError, SourceUnreachableError
-from novacron.vm.sources.model import Kind, printable
+from novacron.vm.sources.model import Kind
 from novacron.vm.sources.programs import running
 
 SCAN_SECONDS = 15
@@ -32,39 +35,8 @@ KEY_TYPES: Final = (
 )
 """Best first."""
 _PUBLIC_KEY: Final = re.compile(rf"(?<!\S)({'|'.join(KEY_TYPES)})[ \t]+([A-Za-z0-9+/]+=*)")
+_FINGERPRINT: Final = re.compile(r"(?i)(?:^|SHA256:)([a-z0-9+/]{43})=?(?!\S)")
 _PrivateKey = ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey | rsa.RSAPrivateKey
-
-
-def parse_destination(text: str) -> tuple[str, str, int]:
-    """Return the user, host and port of ``[ssh://][USER@]HOST[:PORT]``; root and 22 by default."""
-    rest = re.sub(r"(?i)^(qemu\+)?ssh://|/(system)?$", "", text.strip())
-    user, at, rest = rest.rpartition("@")
-    host, port = rest, "22"
-    if found := re.fullmatch(r"\[(.*)\](?::([0-9]{1,5}))?|([^:]*):([0-9]{1,5})", rest):
-        host, port = found[1] or found[3] or "", found[2] or found[4] or port
-    destination = user if at else "root", host.lower(), int(port)
-    check_destination(*destination)
-    return destination
-
-
-def check_destination(user: str, host: str, port: int) -> None:
-    if not re.fullmatch(r"\w[\w.@\\-]{0,127}", user, re.ASCII):
-        why = "the user's name is empty, or has a character that none has"
-    elif not (re.fullmatch(r"\w[\w.-]{0,252}", host, re.ASCII) or _is_ipv6_address(host)):
-        why = f"{printable(host, 60)!r} is neither a host name nor an IP address"
-    elif not 0 < port < 65536:
-        why = f"there is no port {port}"
-    else:
-        return
-    raise VmInvalidError(
-        "invalid SSH destination", why=why, remedy="give USER@HOST or USER@HOST:PORT"
-    )
-
-
-def _is_ipv6_address(host: str) -> bool:
-    with contextlib.suppress(ValueError):
-        return ipaddress.IPv6Address(host).scope_id is None
-    return False
 
 
 def authorized_keys_path(kind: Kind, user: str) -> str:
@@ -126,17 +98,33 @@ def _load(text: str) -> _PrivateKey:
 
 
 def public_keys_in(text: str) -> list[str]:
-    """Return the well-formed keys in a .pub file or in lines of known_hosts, best first."""
-    lines = text[:MAX_KEY_CHARACTERS].lstrip("\ufeff").splitlines()
+    """Return the well-formed keys that lines begin with, as in a .pub file, best first."""
     found = {}
-    for line in lines:
-        # @revoked and @cert-authority lines name no key of the host.
-        if not line.lstrip().startswith(("#", "@")) and (key := _PUBLIC_KEY.search(line)):
+    for line in text.split("\n"):
+        if key := _PUBLIC_KEY.match(line):
             with contextlib.suppress(ValueError, UnsupportedAlgorithm):
                 base64.b64decode(key[2])
                 serialization.load_ssh_public_key(key[0].encode())
                 found[f"{key[1]} {key[2]}"] = KEY_TYPES.index(key[1])
     return sorted(found, key=found.__getitem__)
+
+
+def wanted_fingerprints(given: str, host: str, port: int) -> set[str]:
+    """Return the keys that *given* allows a host: by fingerprints, public keys or known_hosts."""
+    what, text = "cannot use the SSH host key", read_text(given, "use the SSH host key")
+    if known_hosts.is_known_hosts(text):
+        text = "\n".join(known_hosts.trusted_keys(text, host, port, what))
+        why = f"known_hosts has no valid Ed25519, ECDSA or RSA key for {host}"
+    else:
+        text, why = as_openssh_lines(text), "it is neither a SHA256 fingerprint nor a public key"
+    wanted = {fingerprint(key) for key in public_keys_in(text)}
+    for line in text.split("\n"):
+        if not (line.startswith("#") or _PUBLIC_KEY.search(line)):  # A comment vouches for nothing.
+            wanted |= {f"SHA256:{digest}" for digest in _FINGERPRINT.findall(line)}
+    if not wanted:
+        remedy = f"on {host}, run `ssh-keygen -lf` on one of the files /etc/ssh/ssh_host_*_key.pub"
+        raise VmInvalidError(what, why=why, remedy=remedy)
+    return wanted
 
 
 def fingerprint(key: str) -> str:
@@ -156,7 +144,7 @@ async def scan_host_keys(host: str, port: int) -> list[str]:
         ) as scan:
             while len(output) < MAX_KEY_CHARACTERS and (piece := await scan.receive()):
                 output += piece
-    if keys := public_keys_in(output.decode(errors="replace")):
+    if keys := public_keys_in(re.sub(r"(?m)^[^#\s]+ ", "", output.decode(errors="replace"))):
         return keys
     raise SourceUnreachableError(
         f"cannot get the SSH host key of {host}",
@@ -166,19 +154,11 @@ async def scan_host_keys(host: str, port: int) -> list[str]:
 
 
 async def pin_host_key(host: str, port: int, given: str) -> str:
-    """Return the server's key that *given* names, by a SHA256 fingerprint or in full.
+    """Return the server's key that *given* names, as :func:`wanted_fingerprints` reads it.
 
     Raises SourceLoginError if the server presents no such key.
     """
-    wanted = {fingerprint(key) for key in public_keys_in(given)}
-    digests = re.findall(r"(?i)(?:^\s*|SHA256:)([a-z0-9+/]{43})=?(?!\S)", given.lstrip("\ufeff"))
-    wanted |= {f"SHA256:{digest}" for digest in digests}
-    if not wanted:
-        raise VmInvalidError(
-            "cannot use the SSH host key",
-            why="it is neither a SHA256 fingerprint nor a public key",
-            remedy=f"on {host}, run `ssh-keygen -lf` on one of the files /etc/ssh/ssh_host_*_key.pub",
-        )
+    wanted = wanted_fingerprints(given, host, port)
     presented = await scan_host_keys(host, port)
     for key in presented:
         if fingerprint(key) in wanted:

@@ -73,6 +73,26 @@ def test_keys_and_passwords_are_read_as_editors_write_them(
         assert (sent["host_key"], sent["password"]) == (HOST_KEY, " two words ")
 
 
+def test_of_a_large_known_hosts_file_only_the_keys_of_the_source_are_sent(
+    command: Command, rest: Answers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    others = "".join(f"host{n} ssh-ed25519 AAAA{n:064}\n" for n in range(3000))
+    own, revoked = "ssh-ed25519 AAAAown", "ssh-ed25519 AAAArevoked"
+    text = f"pve1 {revoked}\n{others}pve? {own}\n@revoked * {revoked}\n"
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
+    assert command(f"{ADD} --host-key-file -")[0] == 0
+    assert rest.posted.pop()[1]["host_key"] == own
+
+    Path("known_hosts").write_text(text)
+    assert command("source edit old --host-key-file known_hosts")[0] == 0
+    assert rest.patched.pop()[1] == {"host_key": own}
+
+    Path("known_hosts").write_text(others)
+    status, _, err = command(f"{ADD} --host-key-file known_hosts")
+    assert (status, rest.posted) == (1, [])
+    assert "no key for pve1" in err
+
+
 def test_a_private_key_is_not_sent_as_a_host_key(command: Command, rest: Answers) -> None:
     Path("key").write_text("-----BEGIN OPENSSH PRIVATE KEY-----\n")
     status, _, err = command(f"{ADD} --host-key-file key")

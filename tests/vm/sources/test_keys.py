@@ -6,7 +6,7 @@ import pytest
 
 from bench.lab.netns import run
 from novacron.vm.errors import VmInvalidError
-from novacron.vm.sources import keys
+from novacron.vm.sources import destinations, keys
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ from novacron.vm.sources import keys
     ],
 )
 def test_destinations_are_read(text, destination):
-    assert keys.parse_destination(text) == destination
+    assert destinations.parse_destination(text) == destination
 
 
 @pytest.mark.parametrize(
@@ -30,7 +30,7 @@ def test_destinations_are_read(text, destination):
 )
 def test_what_is_no_destination_is_refused(text):
     with pytest.raises(VmInvalidError):
-        keys.parse_destination(text)
+        destinations.parse_destination(text)
 
 
 @pytest.mark.parametrize("options", [("-t", "ed25519"), ("-t", "ecdsa", "-m", "PEM")])
@@ -58,4 +58,4 @@ def test_an_unusable_key_is_explained(tmp_path):
 def test_only_valid_keys_of_the_host_are_found():
     key = keys.public_key(keys.generate_key())
     assert keys.public_keys_in(f"# {key}\n@revoked old {key}\nold ssh-rsa AAAA\n") == []
-    assert keys.public_keys_in(f"old {key}\nold {key} comment") == [key]
+    assert keys.public_keys_in(f"{key}\n{key} comment") == [key]

@@ -43,7 +43,7 @@ async def test_the_host_key_is_pinned_by_its_fingerprint_or_in_full(host):
     where = host.link.host, host.link.port
     shown = run(["ssh-keygen", "-lf", str(host.folder / "host_ecdsa.pub")])
     assert keys.fingerprint(host.host_key) == shown.split()[1]
-    for given in (shown, f"\ufeff[old]:22 {host.host_key} root@old\r\n"):
+    for given in (shown, f"\ufeff[{where[0]}]:{where[1]} {host.host_key} root@old\r\n"):
         assert await keys.pin_host_key(*where, given) == host.host_key
     with pytest.raises(SourceLoginError, match="does not have the given"):
         await keys.pin_host_key(*where, keys.public_key(keys.generate_key()))

@@ -26,7 +26,7 @@ from novacron.orchestration.imports.sources.requests import (
 from novacron.pacing import clock
 from novacron.tasks import conditions
 from novacron.vm.errors import VmConflictError, VmNotFoundError
-from novacron.vm.sources import keys
+from novacron.vm.sources import destinations, keys
 from novacron.vm.sources.connection import connect
 from novacron.vm.sources.driver import Driver
 from novacron.vm.sources.model import Address
@@ -82,7 +82,7 @@ class SourceRegistry:
         return await self._view_after_login(source)
 
     async def scan(self, request: ScanSourceHost) -> responses.SourceHostKey:
-        _, host, port = keys.parse_destination(request.address)
+        _, host, port = destinations.parse_destination(request.address)
         key = (await keys.scan_host_keys(host, port))[0]
         return {"host": host, "port": port, "host_key": key, "fingerprint": keys.fingerprint(key)}
 
@@ -102,7 +102,7 @@ class SourceRegistry:
             check_free(old)
             return source
 
-        user, host, port = keys.parse_destination(request.address)
+        user, host, port = destinations.parse_destination(request.address)
         has_credentials = bool(request.private_key or request.password)
         secrets = await _read_credentials(request.private_key, request.password)
         collections = await self._cluster.start()
@@ -126,7 +126,7 @@ class SourceRegistry:
         conditions.check("source", before)
         user, host, port = before.user, before.host, before.port
         if request.address:
-            user, host, port = keys.parse_destination(request.address)
+            user, host, port = destinations.parse_destination(request.address)
         # New credentials also replace those that can no longer be decrypted.
         if request.private_key or request.password or request.generate_key:
             secrets = await _read_credentials(request.private_key or "", request.password or "")

@@ -14,17 +14,18 @@ from novacron.orchestration.frame.requests import (
     TargetProject,
 )
 from novacron.vm.settings import SETTINGS
+from novacron.vm.sources.known_hosts import MAX_SENT_CHARACTERS
 
 MAX_WAVE_VMS: Final = 200
 SOURCE_SECONDS: Final = 150.0
 """By which a call that asks a source about many VMs may exceed the request timeout."""
 
-KeyText = Annotated[str, Field(max_length=16_384)]
+KeyText = Annotated[str, Field(max_length=MAX_SENT_CHARACTERS)]
 SourceText = Annotated[str, Field(min_length=1, max_length=255)]
 SshAddress = Annotated[str, Field(min_length=1, max_length=400)]
 
 _ADDRESS = "`HOST`, `USER@HOST` or `USER@HOST:PORT`; the user is root, and the port 22, by default."
-_HOST_KEY = "The host's public SSH key, or its fingerprint `SHA256:…`."
+_HOST_KEY = "The host's public SSH key, its fingerprint `SHA256:…`, or lines of known_hosts, of which only those for the address count."
 _PRIVATE_KEY = "A private SSH key without a passphrase."
 
 
