@@ -10,7 +10,8 @@ import contextlib
 import json
 import math
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -48,6 +49,7 @@ POLL_SECONDS: Final = 0.5
 _ID: Final = "[1-9][0-9]{0,8}"
 _GUEST_FILE: Final = re.compile(rf"nodes/([\w.-]{{1,64}})/(qemu-server|lxc)/({_ID})\.conf:(.*)")
 _VOLUME: Final = re.compile(r"[A-Za-z][\w.-]*:.+")
+_SAME_ON_ALL_NODES: Final = ("/dev/disk/by-id/", "/dev/mapper/", "/mnt/pve/")
 _THIS_NODE: Final = "readlink /etc/pve/local"
 _HA: Final = "[ ! -e /etc/pve/ha/resources.cfg ] || cat /etc/pve/ha/resources.cfg"
 _ACTIVATE: Final = "PVE::Storage::activate_volumes(PVE::Storage::config(), [@ARGV])"
@@ -61,6 +63,11 @@ class _Guest(Record):
     is_container: bool
     config: Configuration
     ha: str
+
+    @property
+    def name(self) -> str:
+        key = "hostname" if self.is_container else "name"
+        return printable(self.config.settings.get(key, ""), 255)
 
     @property
     def startup(self) -> Startup:
@@ -104,24 +111,29 @@ class Proxmox:
         return id
 
     async def _guests(
-        self, pattern: str, what: str, *more: str
+        self, pattern: str, what: str, *more: str, naming: Sequence[str] = ()
     ) -> tuple[list[_Guest], list[Result]]:
-        """Return the cluster's guests whose ids match, and the results of *more* scripts."""
+        """Return the cluster's guests whose ids match, and the results of *more* scripts.
+
+        With *naming*, each has only its name, its sections' titles, and the lines with such a text.
+        """
+        texts = [word for text in naming for word in ("-e", text)]
+        lines = command("-F", "-e", "[", "-e", "name: ", *texts) if naming else "''"
         # While pve-cluster restarts, its files are missing, which must not pass for a deleted VM.
         files = f"""cd /etc/pve && set -- || exit
             for file in nodes/*/qemu-server/{pattern}.conf nodes/*/lxc/{pattern}.conf; do
               [ ! -f "$file" ] || set -- "$@" "$file"
             done
             [ -L local ] || {{ echo '/etc/pve is not mounted' >&2; exit 1; }}
-            grep -a '' /dev/null "$@" || [ $? = 1 ]"""
+            grep -a {lines} /dev/null "$@" || [ $? = 1 ]"""
         node, ha, listed, *results = await self._shell.run_each(
             [_THIS_NODE, _HA, files, *more], what=what, limit_bytes=MAX_LISTING_BYTES
         )
         if node.status:
             remedy = "check the source's kind, and that pve-cluster runs there"
             raise self._shell.failure(what, "/etc/pve is not mounted", remedy)
-        texts = node.text, self._text(ha, what), self._text(listed, what)
-        guests = await trio.to_thread.run_sync(_read_guests, *texts)
+        outputs = node.text, self._text(ha, what), self._text(listed, what)
+        guests = await trio.to_thread.run_sync(_read_guests, *outputs)
         if len(guests) > MAX_VMS:
             raise self._shell.failure(what, f"it has more than {MAX_VMS} guests")
         return guests, results
@@ -155,8 +167,9 @@ class Proxmox:
             host_networks.PROXMOX_SDN,
         )
         states = self._states(everywhere, what) | self._states(here, what)
+        users = await trio.to_thread.run_sync(_users_of_volumes, guests)
         vms = [
-            await trio.to_thread.run_sync(_describe, guest, states.get(guest.id, "stopped"))
+            await trio.to_thread.run_sync(_describe, guest, states.get(guest.id, "stopped"), users)
             for guest in guests
         ]
         vms = host_networks.with_proxmox_vnets(vms, sdn.text)
@@ -172,10 +185,13 @@ class Proxmox:
         guest, config = guests[0], guests[0].config
         if _out_of_reach(guest):
             listed = next((vm for vm in await self.list_vms() if vm.id == id), None)
-            return Inspection(listed or _describe(guest, "stopped"), "", ())
+            return Inspection(listed or _describe(guest, "stopped", {}), "", ())
         told = dict(re.findall(r"(?m)^(qmpstatus|status): (.*)", self._text(status, what)))
         state = _state(told.get("qmpstatus") or told.get("status", ""))
-        vm = await trio.to_thread.run_sync(_describe, guest, state)
+        volumes = [*config.attached_volumes().values()]
+        others = (await self._guests("*", what, naming=volumes))[0] if volumes else []
+        users = await trio.to_thread.run_sync(_users_of_volumes, others)
+        vm = await trio.to_thread.run_sync(_describe, guest, state, users)
         [vm] = host_networks.with_proxmox_vnets([vm], sdn.text)
         if vm.foreign is None:
             return Inspection(vm, "", ())
@@ -432,10 +448,36 @@ def _state(status: str) -> State:
     return "running" if status == "running" else "paused"
 
 
-def _describe(guest: _Guest, state: State) -> SourceVm:
+def _identity(guest: _Guest, volume: str) -> str:
+    """Return what is equal for the same disk. Most paths mean another device on each node."""
+    is_of_node = volume.startswith("/") and not volume.startswith(_SAME_ON_ALL_NODES)
+    return f"{guest.node} {volume}" if is_of_node else volume
+
+
+def _users_of_volumes(guests: Sequence[_Guest]) -> dict[str, list[_Guest]]:
+    users = defaultdict(list)
+    for guest in guests:
+        for volume in guest.config.attached_volumes().values():
+            users[_identity(guest, volume)].append(guest)
+    return users
+
+
+def _shared_disks(guest: _Guest, users: Mapping[str, Sequence[_Guest]]) -> Iterator[Blocker]:
+    """The guard stops only this VM, and writes from another node would go unnoticed."""
+    for key, volume in guest.config.attached_volumes().items():
+        others = (one for one in users.get(_identity(guest, volume), ()) if one.id != guest.id)
+        if other := next(others, None):
+            user = f"{'container' if other.is_container else 'VM'} {other.id}"
+            user += f" ({other.name})" if other.name else ""
+            yield Blocker(
+                f"disk {key} is shared with {user} on node {other.node}, which could write to it during the copy",
+                f"detach {printable(volume)} from one of the two at the source",
+            )
+
+
+def _describe(guest: _Guest, state: State, users: Mapping[str, Sequence[_Guest]]) -> SourceVm:
     config = guest.config
     foreign, unreadable = (None, ()) if guest.is_container else read_foreign(config.without_guard())
-    name = config.settings.get("hostname" if guest.is_container else "name", "")
     blocker = _out_of_reach(guest) or _lock_blocker(guest)
     if state == "paused" and not blocker:
         blocker = Blocker("it is paused, so its guest cannot shut down", "resume it at the source")
@@ -444,25 +486,28 @@ def _describe(guest: _Guest, state: State) -> SourceVm:
         blocker = Blocker(why, "revert them, or reboot it through Proxmox")
     return SourceVm(
         id=guest.id,
-        name=printable(name, 255) or guest.id,
+        name=guest.name or guest.id,
         state="suspended" if config.is_suspended else state,
         foreign=foreign,
         startup=guest.startup,
         tags=tuple(printable(tag, 64) for tag in config.tags),
         start_order=config.start_order,
         disk_bytes=sum(disk.size_bytes for disk in foreign.disks) if foreign else 0,
-        blockers=(*filter(None, [blocker]), *unreadable),
+        blockers=(*filter(None, [blocker]), *unreadable, *_shared_disks(guest, users)),
         guarded_by=config.holder,
     )
 
 
 def _out_of_reach(guest: _Guest) -> Blocker | None:
     if guest.is_container:
-        return Blocker("it is a container", "create a VM, and move its services there")
+        return Blocker(
+            "it is a container",
+            "create a VM, and move its services there; to leave it out of a wave, remove its tag",
+        )
     if not guest.is_local:
         return Blocker(
             f"it is on node {guest.node} of the Proxmox cluster",
-            f"add {guest.node} as a source too, or migrate the VM to this source's node",
+            f"add that node with `novacron source add {guest.node} --proxmox root@{guest.node}`, and import the VM from there; or migrate it to this source's node",
         )
     return None
 

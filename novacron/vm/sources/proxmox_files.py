@@ -14,6 +14,7 @@ LOCK: Final = "migrate"
 """Of Proxmox's locks, `backup` and `suspended` allow a start, and the first ends with a reboot."""
 GUARD_TAG: Final = "novacron-import-"
 _WRITING_TASKS: Final = ("qmstart", "qmresume", "qmrollback", "qmrestore", "qmigrate", "qmmove")
+_DRIVE_OR_MOUNT: Final = re.compile(r"(ide|sata|scsi|virtio|efidisk|tpmstate|mp)[0-9]+|rootfs")
 _SWTPM_HEADER: Final = struct.Struct("<8s4xII")  # magic; offset and length of the permanent state
 _FIRMWARE_VOLUME: Final = struct.Struct("<32xQ4s")  # length, signature
 
@@ -69,6 +70,12 @@ class Configuration:
 
     def volume(self, key: str) -> str:
         return self.option(key, "") or self.option(key, "file") or self.option(key, "volume")
+
+    def attached_volumes(self) -> dict[str, str]:
+        """Return the volumes and devices that the VM or container can write, by their keys."""
+        keys = filter(_DRIVE_OR_MOUNT.fullmatch, self.settings)
+        volumes = {key: self.volume(key) for key in keys if self.option(key, "media") != "cdrom"}
+        return {key: one for key, one in volumes.items() if one not in ("", "none", "cdrom")}
 
     def format(self, key: str) -> str:
         """Only the name of a file in a storage implies a format, and devices are raw."""

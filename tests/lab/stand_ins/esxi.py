@@ -7,6 +7,7 @@ Unlike VMFS, the datastore lets SFTP read the flat file of a running VM.
 """
 
 import contextlib
+import inspect
 import json
 import os
 import re
@@ -23,6 +24,14 @@ INVENTORY = Path("/etc/vmware/hostd/stand-in.json")
 RUN = Path("/run/vmware")
 BLOCK_BYTES = 1 << 20
 ENTRY = ("startAction", "startDelay", "startOrder", "stopAction", "stopDelay", "waitForHeartbeat")
+CHOICES = {
+    "startAction": "none|poweron|systemdefault",
+    "startDelay": r"-1|\d+",
+    "startOrder": r"-1|[1-9]\d*",
+    "stopAction": "none|guestshutdown|poweroff|suspend|systemdefault",
+    "stopDelay": r"-1|\d+",
+    "waitForHeartbeat": "yes|no|systemdefault",
+}
 SUMMARY = """Listsummary:
 (vim.vm.Summary) {{
    vm = 'vim.VirtualMachine:{id}',\x20
@@ -49,9 +58,9 @@ SUMMARY = """Listsummary:
 """
 
 
-def fault(kind, message):
+def fault(kind, message, package="vim"):
     return Refusal(
-        f"(vim.fault.{kind}) {{\n   faultCause = (vmodl.MethodFault) null, \n"
+        f"({package}.fault.{kind}) {{\n   faultCause = (vmodl.MethodFault) null, \n"
         f'   faultMessage = <unset>\n   msg = "{message}"\n}}'
     )
 
@@ -109,6 +118,14 @@ class Vm:
         now = f"{time.strftime('%Y-%m-%dT%H:%M:%S')}.{time.time_ns() // 10**6 % 1000:03}Z"
         log.write_text(f"{now} In(05) vmx - {line}\n")
 
+    def _nic(self, name):
+        """A NIC on a distributed switch has no networkName, and a fixed MAC is its address."""
+        mac, generated, network, group = (
+            self.settings.get(f"{name}.{key}")
+            for key in ("address", "generatedAddress", "networkName", "dvs.portgroupId")
+        )
+        return "e1000e", mac or generated, network or group
+
     def power_on(self):
         descriptors = [
             self.vmx.parent / self.settings[f"{name}.fileName"]
@@ -126,13 +143,7 @@ class Vm:
             (str(flat_of(one)), "raw", f"ide-hd,bus=sata.{number}")
             for number, one in enumerate(descriptors)
         ]
-        nics = [
-            (
-                "e1000e",
-                *(self.settings[f"{name}.{key}"] for key in ("generatedAddress", "networkName")),
-            )
-            for name in self._devices(r"ethernet\d+")
-        ]
+        nics = [self._nic(name) for name in self._devices(r"ethernet\d+")]
         modified = {str(one): flat_of(one).stat().st_mtime_ns for one in descriptors}
         self.guest.start(self.settings["memsize"], disks, nics, ["-device", "ahci,id=sata"])
         write(self._session, json.dumps({"vmx": read(self.vmx), "disks": modified}))
@@ -140,6 +151,9 @@ class Vm:
         return "Powering on VM:\n"
 
     def shut_down(self):
+        if not self.is_on:
+            why = "The attempted operation cannot be performed in the current state (Powered off)."
+            raise fault("InvalidPowerState", why)
         if not self.has_tools:
             why = "Cannot complete operation because VMware Tools is not running in this virtual machine."
             raise fault("ToolsUnavailable", why)
@@ -147,6 +161,8 @@ class Vm:
         self.guest.ask("system_powerdown")
 
     def power_off(self):
+        if not self.is_on:
+            raise Refusal("Power off failed")
         self.guest.kill()
         self._end_session()
         return "Powering off VM:\n"
@@ -168,27 +184,48 @@ class Vm:
 
 
 def list_vms():
-    lines = ["Vmid   Name            File                Guest OS      Version   Annotation\n"]
-    for vm in map(Vm, inventory()["vms"]):
+    """By name, in columns as wide as their longest text. Notes keep their line breaks."""
+    rows = []
+    for vm in sorted(map(Vm, inventory()["vms"]), key=lambda vm: vm.name):
         if not vm.settings:
             sys.stderr.write(f"Skipping invalid VM '{vm.id}'\n")
             continue
-        notes = vm.settings.get("annotation", "")
-        lines.append(f"{vm.id:6} {vm.name}   {vm.place}   debian12_64Guest   vmx-21    {notes}\n")
-    return "".join(lines)
+        system = vm.settings.get("guestOS", "other").replace("-", "_") + "Guest"
+        version = f"vmx-{vm.settings.get('virtualHW.version', '21'):0>2}"
+        rows.append((vm.id, vm.name, vm.place, system, version, vm.settings.get("annotation", "")))
+    titles = ("Vmid", "Name", "File", "Guest OS", "Version", "Annotation")
+    widths = [max(map(len, column)) for column in zip(titles, *rows, strict=True)]
+    lines = [map(str.center, titles, widths), *(map(str.ljust, row, widths) for row in rows)]
+    return "".join("   ".join(cells) + "\n" for cells in lines)
 
 
 def register(path):
+    if not Path(path).is_file():
+        raise fault("NotFound", "The object or item referred to could not be found.")
     with changed_inventory() as found:
+        if path in found["vms"].values():
+            raise fault("AlreadyExists", "The specified key, name, or identifier already exists.")
         found["last"] += 1
         found["vms"][str(found["last"])] = path
     return f"{found['last']}\n"
+
+
+def start_sequence(entries, without):
+    """Return the ids that have a place in the start order."""
+    ids = (id for id, entry in entries.items() if entry["startOrder"] != "-1" and id != without)
+    return sorted(ids, key=lambda id: int(entries[id]["startOrder"]))
+
+
+def renumber(entries, sequence):
+    for order, id in enumerate(sequence, 1):
+        entries[id]["startOrder"] = str(order)
 
 
 def unregister(id):
     with changed_inventory() as found:
         del found["vms"][Vm(id).id]
         found["autostart"].pop(id, None)
+        renumber(found["autostart"], start_sequence(found["autostart"], id))
 
 
 def autostart_sequence():
@@ -202,12 +239,22 @@ def autostart_sequence():
     return f"{kind} [\n" + ", \n".join(entries) + "\n]\n" if entries else f"{kind} []\n"
 
 
-def update_autostart(*arguments):
-    if arguments[0] != "--" and "-1" in arguments:
-        raise Refusal("Invalid option '-1'")
-    id, *values = arguments[arguments[0] == "--" :]
+def update_autostart(id, start_action, start_delay, order, stop_action, stop_delay, heartbeat):
+    """Apply the rules of AutoStartPowerInfo in the reference of the vSphere API."""
+    values = start_action, start_delay, order, stop_action, stop_delay, heartbeat
+    entry = dict(zip(ENTRY, values, strict=True))
     with changed_inventory() as found:
-        found["autostart"][Vm(id).id] = dict(zip(ENTRY, values, strict=True))
+        sequence = start_sequence(found["autostart"], Vm(id).id)
+        wrong = [name for name in ENTRY if not re.fullmatch(CHOICES[name], entry[name].lower())]
+        if not wrong and order != "-1":
+            is_valid = start_action.lower() != "none" and int(order) <= len(sequence) + 1
+            wrong += [] if is_valid else ["startOrder"]
+            sequence.insert(int(order) - 1, id)
+        if wrong:
+            why = f"A specified parameter was not correct: {wrong[0]}"
+            raise fault("InvalidArgument", why, "vmodl")
+        found["autostart"][id] = entry
+        renumber(found["autostart"], sequence)
     return "Updated AutoStart order.\n"
 
 
@@ -235,6 +282,24 @@ ORDERS = {
 }
 
 
+def vim_cmd(order="", *words):
+    if order not in ORDERS:
+        raise Refusal(f"Invalid command '{order}'.")
+    end = words.index("--") if "--" in words else len(words)
+    for option in (word for word in words[:end] if word.startswith("-")):
+        raise Refusal(f"Invalid option '{option}'")
+    arguments = (*words[:end], *words[end + 1 :])
+    if excess := len(arguments) - len(inspect.signature(ORDERS[order]).parameters):
+        raise Refusal("Too many arguments." if excess > 0 else "Insufficient arguments.")
+    return ORDERS[order](*arguments)
+
+
+def version(*options):
+    if options != ("-v",):
+        raise Refusal("Usage: vmware [OPTION]...")
+    return "VMware ESXi 8.0.3 build-24022510\n"
+
+
 def map_blocks(option, descriptor):
     """Print what ``vmkfstools -t0`` does: the runs of VMFS's blocks that a thin disk has and lacks."""
     assert option == "-t0"
@@ -257,7 +322,8 @@ def map_blocks(option, descriptor):
 
 
 def list_port_groups(*words):
-    assert " ".join(words) == "--formatter=csv network vswitch standard portgroup list"
+    if " ".join(words) != "--formatter=csv network vswitch standard portgroup list":
+        raise Refusal(f"Error: Unknown command or namespace {' '.join(words)}")
     groups = {"Management Network": 0, "VM Network": 0, "Payroll": 40, "All VLANs": 4095}
     rows = (f"0,{name},{vlan},vSwitch0,\n" for name, vlan in groups.items())
     return "".join(("ActiveClients,Name,VLANID,VirtualSwitch,\n", *rows))
@@ -265,9 +331,9 @@ def list_port_groups(*words):
 
 COMMANDS = {
     "esxcli": list_port_groups,
-    "vim-cmd": lambda order, *arguments: ORDERS[order](*arguments),
+    "vim-cmd": vim_cmd,
     "vmkfstools": map_blocks,
-    "vmware": lambda _: "VMware ESXi 8.0.3 build-24022510\n",
+    "vmware": version,
 }
 
 

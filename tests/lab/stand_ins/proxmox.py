@@ -24,7 +24,16 @@ TASKS = Path("/var/log/pve/tasks")
 IMAGES = Path("/var/lib/vz/images")
 VOLUMES, ACTIVE_VOLUMES = Path("/var/lib/stand-in/pve"), Path("/run/stand-in/dev/pve")
 RUN = "/var/run/qemu-server"
-LOCKS = "backup clone create migrate rollback snapshot snapshot-delete suspending suspended"
+BOOLEANS = ("forceStop", "full", "onboot", "skiplock", "verbose")
+TRUTH = dict.fromkeys(("", "1", "on", "yes", "true"), "1") | dict.fromkeys(
+    ("0", "off", "no", "false"), "0"
+)
+CHOICES = {
+    "lock": "backup clone create migrate rollback snapshot snapshot-delete suspending suspended",
+    "output-format": "text json json-pretty yaml",
+    "state": "started stopped enabled disabled ignored",
+    "type": "vm storage node sdn",
+}
 PERL_MODULE = """package PVE::Storage;
 sub config { {} }
 sub activate_volumes { system('pvesm', 'stand-in-activate', @{$_[1]}) == 0 or die "failed\\n" }
@@ -32,24 +41,49 @@ sub activate_volumes { system('pvesm', 'stand-in-activate', @{$_[1]}) == 0 or di
 """
 
 
+def invalid(name, why):
+    return Refusal(f"400 Parameter verification failed.\n{name}: {why}")
+
+
 def options_of(arguments, known):
-    """Read ``--name value`` and ``--name=value``."""
-    words = [part for one in arguments for part in one.split("=", one.startswith("--"))]
-    options = {name.removeprefix("--"): value for name, value in zip(*[iter(words)] * 2)}  # noqa: B905
-    for unknown in options.keys() - set(known.split()):
-        raise Refusal(f"Unknown option: {unknown}\n400 unable to parse option")
+    """Read ``--name value`` and ``--name=value``; a boolean needs no value."""
+    options, words = {}, [*arguments]
+    while words:
+        if not (word := words.pop(0)).startswith("-"):
+            raise Refusal("400 too many arguments")
+        name, has_value, value = word.lstrip("-").partition("=")
+        if name not in known.split():
+            raise Refusal(f"Unknown option: {name}\n400 unable to parse option")
+        if not has_value and words and not words[0].startswith("-"):
+            value = words.pop(0)
+        elif not has_value and name not in BOOLEANS:
+            raise Refusal(f"Option {name} requires an argument\n400 unable to parse option")
+        if name in BOOLEANS:
+            if value.lower() not in TRUTH:
+                raise invalid(name, f"type check ('boolean') failed - got '{value}'")
+            value = TRUTH[value.lower()]
+        elif name == "timeout" and not value.isdigit():
+            raise invalid(name, f"type check ('integer') failed - got '{value}'")
+        elif name in CHOICES and value not in CHOICES[name].split():
+            listed = ", ".join(CHOICES[name].split())
+            raise invalid(
+                name, f"value '{value}' does not have a value in the enumeration '{listed}'"
+            )
+        options[name] = value
     return options
 
 
 class Vm:
     def __init__(self, id):
+        if not re.fullmatch("[1-9][0-9]{2,8}", id):
+            raise invalid("vmid", "invalid format - value does not look like a valid VM ID")
         self.id, self.guest = id, Guest(id, RUN)
         self.file = CONFIGURATIONS / f"{id}.conf"
         if not self.file.exists():
             raise Refusal(f"Configuration file 'nodes/{NODE}/qemu-server/{id}.conf' does not exist")
         present, *self.sections = re.split(r"(?m)^(?=\n\[)", self.file.read_text())
         self.notes = re.findall(r"(?m)^#.*\n", present)
-        self.settings = dict(re.findall(r"(?m)^(\w+): (.*)", present))
+        self.settings = dict(re.findall(r"(?m)^([\w-]+): (.*)", present))
 
     def save(self):
         lines = [f"{key}: {value}\n" for key, value in sorted(self.settings.items())]
@@ -142,12 +176,14 @@ class Vm:
 
     def set(self, options):
         self.check_lock(options)
-        if options.get("lock", "backup") not in LOCKS.split():
-            raise Refusal("400 Parameter verification failed.\nlock: not in the enumeration")
+        if not options.keys() - {"skiplock"}:
+            raise Refusal("no options specified")
+        if (name := options.get("delete")) in options:
+            raise invalid("delete", f"you can't use '-{name}' and -delete {name}' at the same time")
         if "tags" in options:
             tags = sorted(set(re.split("[;, ]", options["tags"].lower())))
             if not all(re.fullmatch(r"\w[\w+.-]*", tag) for tag in tags):
-                raise Refusal("400 Parameter verification failed.\ntags: invalid characters in tag")
+                raise invalid("tags", "invalid format - invalid characters in tag")
             options["tags"] = ";".join(tags)
         options.pop("skiplock", None)
         self.settings.pop(options.pop("delete", ""), None)
@@ -156,30 +192,43 @@ class Vm:
         return f"update VM {self.id}: {' '.join(f'-{k} {v}' for k, v in options.items())}\n"
 
 
-def qm(order, id, *arguments):
-    vm = Vm(id)
+QM_OPTIONS = {
+    "set": "skiplock lock onboot tags delete",
+    "shutdown": "skiplock timeout forceStop",
+    "start": "skiplock timeout",
+    "status": "verbose",
+    "stop": "skiplock timeout",
+    "suspend": "skiplock",
+    "unlock": "",
+}
+
+
+def qm(order="", id="", *arguments):
+    if order not in QM_OPTIONS:
+        raise Refusal(f"ERROR: unknown command 'qm {order}'")
+    if not id:
+        raise Refusal("400 not enough arguments")
+    options, vm = options_of(arguments, QM_OPTIONS[order]), Vm(id)
     is_managed = ha_states().get(f"vm:{id}", "ignored") != "ignored"
     match order:
         case "start" | "shutdown" | "stop" if is_managed:
             ha_manager("set", f"vm:{id}", "--state", "started" if order == "start" else "stopped")
             return f"Requesting HA {'start' if order == 'start' else 'stop'} for VM {id}\n"
         case "start":
-            return vm.start(options_of(arguments, "skiplock"))
+            return vm.start(options)
         case "shutdown" | "stop":
-            return vm.stop(f"qm{order}", options_of(arguments, "skiplock timeout forceStop"))
+            return vm.stop(f"qm{order}", options)
         case "suspend":
             vm.guest.ask("stop")
         case "set":
-            return vm.set(options_of(arguments, "skiplock lock onboot tags delete"))
+            return vm.set(options)
         case "unlock":
             vm.settings.pop("lock", None)
             vm.save()
         case "status":
             told = {"name": vm.settings.get("name", f"VM {id}"), **vm.status(), "vmid": id}
-            keys = sorted(told) if arguments == ("--verbose",) else ["status"]
+            keys = sorted(told) if options.get("verbose") == "1" else ["status"]
             return "".join(f"{key}: {told[key]}\n" for key in keys)
-        case _:
-            raise Refusal(f"ERROR: unknown command 'qm {order}'")
     return ""
 
 
@@ -191,9 +240,17 @@ def ha_states():
     }
 
 
-def ha_manager(order, resource, *arguments):
-    states, state = ha_states(), options_of(arguments, "state").get("state", "started")
-    if (order == "add") == (resource in states) or state not in ("started", "stopped", "ignored"):
+def ha_manager(order="", resource="", *arguments):
+    if order not in ("add", "set"):
+        raise Refusal(f"ERROR: unknown command 'ha-manager {order}'")
+    if not re.fullmatch(r"((vm|ct):)?\d+", resource):
+        raise invalid("sid", "invalid format - value does not look like a valid ha resource id")
+    resource, states = resource if ":" in resource else f"vm:{resource}", ha_states()
+    state = options_of(arguments, "state").get("state", states.get(resource, "started"))
+    state = state.replace("enabled", "started")
+    if order == "add" and resource in states:
+        raise Refusal(f"create resource failed: resource ID '{resource}' already defined")
+    if order == "set" and resource not in states:
         raise Refusal(f"update resource failed: no such resource '{resource}'")
     states[resource] = state
     sections = (f"{id.replace(':', ': ')}\n\tstate {one}\n" for id, one in states.items())
@@ -202,7 +259,7 @@ def ha_manager(order, resource, *arguments):
     with contextlib.suppress(Refusal):  # Only the task log tells of it.
         if state == "started" and not vm.guest.is_running:
             vm.start({})
-        if state == "stopped":
+        if state in ("stopped", "disabled"):
             vm.stop("qmshutdown", {"forceStop": "1"})
 
 
@@ -210,6 +267,10 @@ def path_of(volume):
     storage, _, name = volume.partition(":")
     if volume.startswith("/"):
         return volume
+    if not name:
+        raise invalid("volume", f"invalid format - unable to parse volume ID '{volume}'")
+    if storage == "local" and not re.fullmatch(r"\d+/\S+", name):
+        raise Refusal(f"unable to parse directory volume name '{name}'")
     if storage not in ("local", "local-lvm"):
         raise Refusal(f"storage '{storage}' does not exist")
     return str((IMAGES if storage == "local" else ACTIVE_VOLUMES) / name)
@@ -217,8 +278,11 @@ def path_of(volume):
 
 def pvesm(order, *volumes):
     if order == "path":
+        if len(volumes) != 1:
+            raise Refusal(f"400 {'too many' if volumes else 'not enough'} arguments")
         return path_of(*volumes) + "\n"
-    assert order == "stand-in-activate"
+    if order != "stand-in-activate":
+        raise Refusal(f"ERROR: unknown command 'pvesm {order}'")
     for path in (Path(path_of(one)) for one in volumes if one.startswith("local-lvm:")):
         if not (VOLUMES / path.name).exists():
             raise Refusal(f"no such logical volume pve/{path.name}")
@@ -228,14 +292,20 @@ def pvesm(order, *volumes):
 
 
 def pvesh(order, path, *arguments):
-    assert (order, options_of(arguments, "type full output-format")["output-format"]) == (
-        "get",
-        "json",
-    )
+    known = {"/nodes/localhost/qemu": "full", "/cluster/resources": "type"}
+    if order != "get" or path not in known:
+        raise Refusal(f"No '{order}' handler defined for '{path}'")
+    options = options_of(arguments, f"{known[path]} output-format")
+    if options.get("output-format") != "json":
+        raise Refusal("the stand-in prints only JSON")
     if path == "/nodes/localhost/qemu":
-        ids = (file.stem for file in CONFIGURATIONS.glob("*.conf"))
-        return json.dumps([{"vmid": int(id), **Vm(id).status()} for id in ids]) + "\n"
-    assert path == "/cluster/resources"
+        vms = [
+            {"vmid": int(one.stem), **Vm(one.stem).status()}
+            for one in CONFIGURATIONS.glob("*.conf")
+        ]
+        for vm in vms if options.get("full") != "1" else ():
+            del vm["qmpstatus"]
+        return json.dumps(vms) + "\n"
     listed = []
     for file in Path("/etc/pve/nodes").glob("*/*/*.conf"):
         kind, node = file.parent.name.removesuffix("-server"), file.parts[-3]
@@ -243,6 +313,8 @@ def pvesh(order, path, *arguments):
         status = "unknown" if node == NODE else "running"
         one = {"id": f"{kind}/{file.stem}", "type": kind, "node": node, "status": status}
         listed.append({**one, "vmid": int(file.stem)})
+    if options.get("type") != "vm":  # The other resources have no vmid.
+        listed = [{"id": f"node/{NODE}", "type": "node", "node": NODE, "status": "online"}, *listed]
     return json.dumps(listed) + "\n"
 
 

@@ -224,7 +224,7 @@ class EsxiHost(StandInHost):
         id = self.run(["vim-cmd", "solo/registervm", DATASTORE / folder.name / file.name]).strip()
         self._files[id], self._vmx[id] = flats, file
         if autostart:
-            entry = ("powerOn", "-1", "2", "guestShutdown", "120", "systemDefault")
+            entry = ("powerOn", "-1", "1", "guestShutdown", "120", "systemDefault")
             self.run(
                 ["vim-cmd", "hostsvc/autostartmanager/update_autostartentry", "--", id, *entry]
             )

@@ -13,6 +13,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
+from bench.lab.netns import LabError
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.sources import proxmox_files
@@ -83,6 +84,50 @@ async def test_a_listing_explains_what_cannot_be_imported(source, driver, disk):
     for name in ("asleep", "box", "busy", "far"):
         with pytest.raises(VmConflictError):
             await driver.guard(vms[name].id, HOLDER)
+
+
+async def test_a_volume_that_another_guest_has_attached_is_refused(source, driver, disk):
+    id = source.define("db1", [disk], ide2="local:iso/a.iso,media=cdrom", scsi5="/dev/null")
+    volume = f"local-lvm:vm-{id}-disk-0"
+
+    async def refusal(text, node="pve2", kind="qemu-server"):
+        (file := source.configuration("900", node, kind)).write_text(text)
+        [listed] = (vm for vm in await driver.list_vms() if vm.id == id)
+        found = [one.why for one in (await driver.inspect(id)).vm.blockers if "shared" in one.why]
+        assert found == [one.why for one in listed.blockers]
+        file.unlink()
+        return "".join(found)
+
+    told = await refusal(f"name: db2\nvirtio1: file={volume},size=4M\n")
+    assert "scsi0 is shared with VM 900 (db2) on node pve2" in told
+    assert "container 900" in await refusal(f"mp0: {volume},mp=/srv\n", kind="lxc")
+    assert "scsi5 is shared" in await refusal("scsi0: /dev/null\n", node="pve1")
+    harmless = (
+        f"#{volume}\nide2: local:iso/a.iso,media=cdrom\nscsi0: {volume}1\nscsi1: /dev/null\n"
+        f"unused0: {volume}\n\n[before]\nscsi2: {volume}\n"
+    )
+    assert await refusal(harmless) == ""
+
+
+def test_the_stand_in_refuses_what_proxmox_would(source, disk):
+    id = source.define("shop", [disk])
+    refused = {
+        f"qm set {id} --onboot=maybe": "type check",
+        f"qm set {id} --lock=import": "enumeration",
+        f"qm set {id} --tags": "requires an argument",
+        f"qm set {id}": "no options",
+        f"qm shutdown {id} --timeout=1.5": "type check",
+        f"qm stop {id} --forceStop=1": "Unknown option",
+        f"qm unlock {id} now": "too many arguments",
+        "qm status shop": "valid VM ID",
+        f"ha-manager set vm:{id} --state=ignored": "no such resource",
+        f"ha-manager add vm:{id} --state=off": "enumeration",
+        "pvesm path local": "unable to parse volume ID",
+        "pvesh get /cluster/resources --full 1 --output-format json": "Unknown option",
+    }
+    for line, message in refused.items():
+        with pytest.raises(LabError, match=message):
+            source.run(line.split())
 
 
 async def test_ha_stays_off_until_the_startup_is_restored(source, driver, disk):

@@ -103,15 +103,18 @@ class Esxi:
     async def _each(self, scripts: Sequence[str], what: str) -> list[Result]:
         return await self._shell.run_each(scripts, what=what, limit_bytes=MAX_LISTING_BYTES)
 
-    async def _vms(self, ids: Sequence[str], what: str) -> list[_Vm]:
-        """Return those that exist."""
+    async def _vms(self, ids: Sequence[str], what: str, *, is_listing: bool = False) -> list[_Vm]:
+        """Return those that exist. In a listing, one that ESXi fails to describe is unreadable."""
         summaries = {}
         results = await self._each([f"vim-cmd vmsvc/get.summary {id}" for id in ids], what)
         for id, result in zip(ids, results, strict=True):
-            if not _is_unknown(result):
-                if (summary := vim_cmd.read_summary(self._text(result, what))) is None:
-                    raise self._shell.failure(what, "vim-cmd sends an invalid response")
-                summaries[id] = summary
+            if _is_unknown(result):
+                continue
+            summary = None if result.status else vim_cmd.read_summary(result.text)
+            if summary is None and not is_listing:
+                self._text(result, what)
+                raise self._shell.failure(what, "vim-cmd sends an invalid response")
+            summaries[id] = summary or Summary("", "stopped", "", has_tools=False)
         paths = [summary.vmx_path for summary in summaries.values()]
         scripts = [_head(path, MAX_DESCRIPTOR_BYTES + 1) for path in paths]
         scripts += [_head(path and path + _HOLDER_SUFFIX, KIB) for path in paths]
@@ -141,7 +144,7 @@ class Esxi:
             raise self._shell.failure(what, f"it has more than {MAX_VMS} VMs")
         startups, vms = vim_cmd.read_autostart(self._text(autostart, what)), []
         for first in range(0, len(ids), VMS_PER_CALL):
-            for vm in await self._vms(ids[first : first + VMS_PER_CALL], what):
+            for vm in await self._vms(ids[first : first + VMS_PER_CALL], what, is_listing=True):
                 inspection = await self._inspect(vm, startups.get(vm.id, Startup()), what)
                 vms.append(inspection.vm)
         return sorted(await self._with_vlans(vms, what), key=lambda vm: (vm.name, vm.id))
@@ -285,9 +288,11 @@ class Esxi:
         await self._run(" && ".join(steps), what)
 
     async def _set_startup(self, id: str, startup: Startup, what: str) -> None:
+        startups = vim_cmd.read_autostart(await self._run(_AUTOSTART, what))
+        others = [one for other, one in startups.items() if other != id]
         # Without the dashes, -1 would be an option.
         words = "vim-cmd", "hostsvc/autostartmanager/update_autostartentry", "--", id
-        await self._run(command(*words, *vim_cmd.autostart_arguments(startup)), what)
+        await self._run(command(*words, *vim_cmd.autostart_arguments(startup, others)), what)
 
     async def restore_startup(self, id: str, startup: Startup) -> None:
         what = f"cannot restore the autostart of VM {self._number(id)} at the source"

@@ -7,7 +7,7 @@ occurrence of a field counts, and each listed id is looked up.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 from urllib.parse import unquote
 
@@ -81,8 +81,15 @@ def start_order(startup: Startup) -> int | None:
     return int(order) if re.fullmatch("[0-9]{1,9}", order) else None
 
 
-def autostart_arguments(startup: Startup) -> list[str]:
+def autostart_arguments(startup: Startup, others: Iterable[Startup]) -> list[str]:
+    """Return the entry for a VM, given the present ones of the host's *others*.
+
+    ESXi refuses a start order without a start action, and one that would leave a gap.
+    """
     entry = {name: startup.details.get(name, default) for name, default in _AUTOSTART.items()}
+    order = start_order(startup) if startup.autostart else None
+    last = sum(start_order(one) is not None for one in others) + 1
+    entry["startOrder"] = str(min(order, last) if order else -1)
     if not startup.autostart:
         entry["startAction"] = "none"
     elif entry["startAction"] == "none":

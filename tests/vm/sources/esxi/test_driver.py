@@ -7,6 +7,7 @@ import os
 import pytest
 import trio
 
+from bench.lab.netns import LabError
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.sources.connection import connect
@@ -62,7 +63,7 @@ async def test_a_listing_explains_what_cannot_be_imported(source, driver, disk):
     source.vmx_file(broken := define("broken")).unlink()
     vms = {vm.name: vm for vm in await driver.list_vms()}
     plain = vms.pop("50% a-b")
-    assert (plain.state, plain.start_order, plain.disk_bytes) == ("stopped", 2, 4 * MIB)
+    assert (plain.state, plain.start_order, plain.disk_bytes) == ("stopped", 1, 4 * MIB)
     assert plain.blockers == ()
     assert vms.pop("Unknown").blockers == (await driver.inspect(broken)).vm.blockers != ()
     assert {name for name, vm in vms.items() if name in vm.blockers[0].why} == {
@@ -70,6 +71,52 @@ async def test_a_listing_explains_what_cannot_be_imported(source, driver, disk):
         "VMware snapshot",
         "shared",
     }
+
+
+async def test_a_vm_that_esxi_fails_to_describe_blocks_only_itself(source, driver, disk):
+    broken, _ = source.define("broken", [disk]), source.define("shop", [disk])
+    script = f'[ "$*" != "vmsvc/get.summary {broken}" ] || exit 1; exec $real "$@"'
+    with source.replaced("vim-cmd", script):
+        listed = {vm.name: bool(vm.blockers) for vm in await driver.list_vms()}
+        with pytest.raises(SourceError):
+            await driver.guard(broken, HOLDER)
+    assert listed == {broken: True, "shop": False}
+
+
+async def test_going_back_leaves_no_gap_in_the_start_order(source, driver, disk):
+    ids = [source.define(name, [disk], autostart=True) for name in ("c", "b", "a")]
+
+    async def orders():
+        return [vm.start_order for vm in await driver.list_vms()]
+
+    assert await orders() == [1, 2, 3]
+    startup = (await driver.inspect(ids[0])).vm.startup
+    for id in ids[:2]:
+        await driver.guard(id, HOLDER)
+    assert await orders() == [1, None, None]
+    await driver.restore_startup(ids[0], startup)
+    assert await orders() == [1, None, 2]
+
+
+def test_the_stand_in_refuses_what_esxi_would(source, disk):
+    id = source.define("shop", [disk])
+    update = f"hostsvc/autostartmanager/update_autostartentry -- {id}"
+    rest = "systemDefault -1 systemDefault"
+    assert source.succeeds("vim-cmd", *f"{update} powerOn -1 1 {rest}".split())
+    refused = {
+        f"{update} none -1 1 {rest}": "not correct: startOrder",
+        f"{update} powerOn -1 2 {rest}": "not correct: startOrder",
+        f"{update} powerOn -1 0 {rest}": "not correct: startOrder",
+        f"{update} on -1 1 {rest}": "not correct: startAction",
+        f"{update} powerOn -1 1": "Insufficient arguments",
+        f"{update.replace('--', '')} none -1 -1 {rest}": "Invalid option",
+        f"vmsvc/power.off {id}": "Power off failed",
+        f"vmsvc/power.shutdown {id}": "InvalidPowerState",
+        "vmsvc/getall": "Invalid command",
+    }
+    for line, message in refused.items():
+        with pytest.raises(LabError, match=message):
+            source.run(["vim-cmd", *line.split()])
 
 
 async def test_a_guest_without_tools_is_blocked_only_while_it_runs(source, driver, disk):
