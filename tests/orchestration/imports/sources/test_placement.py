@@ -94,11 +94,13 @@ async def test_a_cordoned_node_gets_no_vm_and_cancels_the_others_share(old, tmp_
 async def test_imports_reach_ceph_live_and_offline_despite_a_restart(root, old, ceph, tmp_path):
     disks = {name: define(old, tmp_path, name)[1] for name in ("db", "web")}
     ceph.new_pool()
+    seen = set()
 
     def assert_in_ceph(name):
         vm = vm_named(admin.host.inventory, name)
         assert {vm.pool, *(disk.pool for disk in vm.disks)} == {"fast"}
-        [image] = (one for one in ceph.images() if "root" in one and vm.id[:8] in one)
+        [image] = ceph.images() - seen
+        seen.add(image)
         ceph.rbd("export", image, copy := tmp_path / f"{name}.copy")
         subprocess.run(["cmp", copy, disks[name]], check=True)
         assert not [*admin.host.pools.get("local").vms.glob(f"{vm.id}/*")]

@@ -33,6 +33,12 @@ const nameField = () => field("Name", "name", { placeholder: "From the original"
 const sizeFields = () =>
   pair(field("vCPUs", "cpus", { type: "number", min: 1, parse: Number, placeholder: "Unchanged" }), sizeField("Memory", "memory_bytes", { placeholder: "Unchanged" }));
 
+const placeFields = () =>
+  pair(
+    field("Node", "node", { placeholder: "The best for each VM" }),
+    field("Staging pool", "staging_pool", { placeholder: "local", hint: "Has the disks during the copy, if the pool is in Ceph" }),
+  );
+
 const rateField = (more) =>
   field("Rate limit", "limit_bytes_per_second", { parse: (text) => Math.ceil(parseBitRate(text) / 8), placeholder: "None", hint: "For each VM, such as 500 Mbit/s", ...more });
 
@@ -89,7 +95,7 @@ export const importVms = (source, vms) =>
       select("Method", "method", methods, "live", { hint: "The source's disks are only read. Autostart and HA of the original are turned off" }),
       vms.length === 1 ? pair(nameField(), poolField(pools)) : poolField(pools),
       networkFields(theirs, networkChoices(sortByName(networks), targetProject())),
-      h("details", {}, h("summary", {}, "More options"), sizeFields(), copyFields(vms)),
+      h("details", {}, h("summary", {}, "More options"), sizeFields(), placeFields(), copyFields(vms)),
     ];
     openImportForm(`Import ${subject(vms)}`, "Import", fields, source, ({ method, ...values }) => ({
       ...Object.fromEntries(Object.entries(values).filter(([name]) => !name.startsWith("network"))),
