@@ -38,6 +38,7 @@ nav:
       - guide/from-vmware.md
       - guide/moving-in.md
       - guide/preparing-guests.md
+      - guide/moving-in-waves.md
       - guide/moving-in-limits.md
   - Run VMs:
       - guide/virtual-machines.md
