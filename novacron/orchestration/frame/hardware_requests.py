@@ -6,6 +6,7 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from novacron.units import GIB
 from novacron.vm.settings import DiskBus, NicModel
+from novacron.vm.spec import MAX_NICS
 
 EVERY_DEVICE: Final = "*"
 WINDOWS_DISK_BYTES: Final = 64 * GIB
@@ -57,6 +58,6 @@ class ChangedHardware(BaseModel):
     )
     nic_models: dict[str, NicModel] | None = Field(
         None,
-        max_length=8,
+        max_length=MAX_NICS + 1,
         description="For a stopped VM: new models, by NIC name (net0) or `*` for all.",
     )

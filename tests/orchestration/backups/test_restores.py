@@ -15,6 +15,7 @@ from novacron.orchestration.backups.requests import (
     RestoreBackup,
     VerifyBackup,
 )
+from novacron.orchestration.frame.requests import OfVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
     LimitDisk,
@@ -22,6 +23,8 @@ from novacron.orchestration.storage.requests import (
     TakeSnapshot,
 )
 from novacron.vm.devices import state_files
+from novacron.vm.devices.nic_names import udev_name
+from novacron.vm.devices.pci import BACKUP_SLOT
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Firewall, FirewallRule
 from tests.listing import matching
@@ -34,9 +37,20 @@ from tests.orchestration.backups.nodes import (
     restored,
 )
 from tests.orchestration.networks.reserving import add_network, add_vm, delete_vm
-from tests.orchestration.qemu_host import MIB, boot_with_disk, create, do, failure, layers, shell
+from tests.orchestration.qemu_host import (
+    MIB,
+    boot_with_disk,
+    create,
+    do,
+    ended,
+    failure,
+    layers,
+    shell,
+)
 from tests.orchestration.replicas import write
+from tests.orchestration.storage.test_archive_imports import idle, take_in
 from tests.vm.backups import repositories
+from tests.vm.devices.places import on_i440fx, placed
 from tests.vm_names import id_of, vm_named
 
 pytestmark = pytest.mark.slow
@@ -229,3 +243,27 @@ async def test_a_backup_without_an_agent_does_not_pass_for_booted(a):
     assert (await failure(a, task))["code"] == "vm.unresponsive"
     await assert_no_leftovers(a)
     assert task.holds[0] not in await a.hypervisor.find_all()
+
+
+async def test_kept_addresses_and_serial_numbers_return_with_every_copy_of_a_vm(a):
+    def kept(name):
+        vm = vm_named(a.inventory, name)
+        return udev_name(vm, vm.nics[0]), vm.disks[0].serial
+
+    vm = await create(a, "db", start=False)
+    # In the slot of an attached backup.
+    layout = placed(vm, [on_i440fx(BACKUP_SLOT)]).pci_layout
+    root = vm.disks[0].model_copy(update={"serial": "S1"})
+    await a.inventory.update(vm.id, pci_layout=layout, disks=(root, *vm.disks[1:]))
+    await back_up(a)
+    await restored(a, name="restored")
+    await do(a, a.backups.disks.replace, ReplaceFromBackup(vm="db", **VAULT))
+    data = b"".join([chunk async for chunk in a.exports.send(vm.id, "test")])
+    await idle(a)
+    await ended(a, await take_in(a, data, "imported"))
+    assert {kept(name) for name in ("db", "restored", "imported")} == {("ens30", "S1")}
+
+    await do(a, a.commands.start, OfVm(vm="db"))
+    await do(a, a.backups.disks.attach, AttachBackup(vm="db", **VAULT))
+    with pytest.raises(VmConflictError, match="serial number"):
+        await a.disks.add(AddDisk(vm="db", name="S1", size_bytes=MIB), "test")

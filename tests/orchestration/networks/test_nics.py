@@ -240,6 +240,28 @@ async def test_a_firewall_is_saved_and_applied(new_data_directory, tmp_path, ker
 
 
 @needs_lab
+@pytest.mark.parametrize("hardware", [{}, {"os": "windows", "chipset": "q35"}])
+async def test_a_running_vm_gets_ten_nics_and_migrates(
+    new_data_directory, tmp_path, switch, hardware
+):
+    async with nodes("ab", new_data_directory, tmp_path) as [a, b]:
+        names = [f"lan{number}" for number in range(10)]
+        for name in names:
+            await add_lan(a, name, None)
+        await create(a.parts, "web", nics=[{"network": one} for one in names[:8]], **hardware)
+        added = [(await add(a.parts, one))["nic"] for one in names[8:]]
+        model = "e1000e" if hardware else "virtio"
+        assert [(nic["name"], nic["model"]) for nic in added] == [("net8", model), ("net9", model)]
+        assert switch.tap_count() == 10
+        with pytest.raises(VmConflictError, match="at most 10 NICs"):
+            await add(a.parts, "user")
+        await migrate(a.parts, "b")
+        guest = b.parts.power.guest_of(vm_named(b.parts.inventory, "web"))
+        shown = await guest.execute("human-monitor-command", {"command-line": "info network"})
+        assert shown.count("type=nic") == 10
+
+
+@needs_lab
 async def test_a_migrated_vm_is_announced_only_once_it_runs(new_data_directory, tmp_path, switch):
     async with nodes("ab", new_data_directory, tmp_path) as [a, b]:
         await add_lan(a)
