@@ -256,7 +256,7 @@ async def test_kept_addresses_and_serial_numbers_return_with_every_copy_of_a_vm(
     root = vm.disks[0].model_copy(update={"serial": "S1"})
     await a.inventory.update(vm.id, pci_layout=layout, disks=(root, *vm.disks[1:]))
     await back_up(a)
-    await restored(a, name="restored")
+    await do(a, a.backups.restores.restore, RestoreBackup(source="db", name="restored", **VAULT))
     await do(a, a.backups.disks.replace, ReplaceFromBackup(vm="db", **VAULT))
     data = b"".join([chunk async for chunk in a.exports.send(vm.id, "test")])
     await idle(a)
