@@ -37,6 +37,7 @@ nav:
       - guide/from-proxmox.md
       - guide/from-vmware.md
       - guide/moving-in.md
+      - guide/trial-report.md
       - guide/preparing-guests.md
       - guide/moving-in-waves.md
       - guide/moving-in-limits.md

@@ -185,6 +185,7 @@ class NicView(TypedDict):
     """The VLANs whose tagged frames pass, such as 10,20-29; null for none."""
     host_loopback: NotRequired[Annotated[bool, Default(True)]]
     """For a user NIC: whether the guest may reach the host's loopback."""
+    isolated: NotRequired[Annotated[bool, "Whether it is a trial's NIC, which reaches nothing."]]
     publishes: NotRequired[Annotated[bool, "Whether the VM's published ports lead to it."]]
     managed_by: NotRequired[ManagedBy]
     kept_address: NotRequired[str]
@@ -220,6 +221,35 @@ class LiveRestoreView(TypedDict):
     problem: Annotated[str, "Why the copy is waiting; otherwise empty."]
 
 
+class TrialNic(TypedDict):
+    """What the guest of a trial has made of one NIC."""
+
+    name: Annotated[str, "The NIC's name here, such as net0."]
+    mac: str
+    guest_name: Annotated[str | None, "Its name in the guest; null unless the guest agent tells."]
+    addresses: Annotated[list[str], "Its addresses, other than link-local ones."]
+    addresses_from: Literal["agent", "frames"] | None
+    """agent: with prefixes. frames: those in the guest's ARP and neighbour discovery, maybe not all."""
+    asks_dhcp: Annotated[bool, "Whether the guest asks by DHCP, which nothing answers in a trial."]
+    warning: Annotated[str, "Why the guest may be unreachable on it after an import; else empty."]
+
+
+class TrialInterface(TypedDict):
+    """An interface of a trial's guest that has addresses but no NIC's MAC, such as a bridge."""
+
+    guest_name: str
+    addresses: list[str]
+
+
+class TrialNetwork(TypedDict):
+    """The names and addresses that the guest of a trial has come up with, as it claims them."""
+
+    settled: Annotated[bool, "Whether the guest has had time to start. No warnings come earlier."]
+    agent: Annotated[bool, "Whether the guest agent has answered."]
+    nics: list[TrialNic]
+    other_interfaces: list[TrialInterface]
+
+
 class LiveImportView(TypedDict):
     """The copy of a VM's disks from a source. Operations that need a whole disk are refused."""
 
@@ -234,6 +264,9 @@ class LiveImportView(TypedDict):
     problem: Annotated[str, "Why the copy is waiting; otherwise empty."]
     halted: Annotated[str, "Why the source's disks are no longer read; otherwise empty."]
     remedy: Annotated[str, "What to do about a halted import; otherwise empty."]
+    trial_network: NotRequired[
+        Annotated[TrialNetwork | None, "Null unless it is a trial with NICs."]
+    ]
 
 
 class UsedImage(TypedDict):

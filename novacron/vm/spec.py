@@ -15,6 +15,7 @@ from novacron.units import VmId
 from novacron.vm.pci_layout import PciLayout
 from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
 from novacron.vm.settings import DiskBus, HardwareSettings, NicModel, PolicySettings
+from novacron.vm.trial_report import TrialReport
 from novacron.vm.versions import (
     EJECTION_SPEC_VERSION,
     FIRST_SPEC_VERSION,
@@ -24,6 +25,7 @@ from novacron.vm.versions import (
     REBUILD_SPEC_VERSION,
     SPEC_VERSION,
     SPEED_SPEC_VERSION,
+    TRIAL_NICS_SPEC_VERSION,
     Since,
     required_version,
 )
@@ -91,6 +93,9 @@ class GuestWrites(Stored):
         return self.earlier_bytes + self.process_bytes
 
 
+_TRIAL_NICS = "a trial with NICs"
+
+
 class VmImport(Stored):
     """The VM at a source that has the blocks which this VM's disks still lack."""
 
@@ -109,6 +114,9 @@ class VmImport(Stored):
     """Why the source's disks can no longer be trusted. The VM then neither runs nor starts."""
     writes: GuestWrites | None = None
     """None until the guest has run here."""
+    report: Annotated[
+        TrialReport | None, Since(TRIAL_NICS_SPEC_VERSION, _TRIAL_NICS), OMITTED_IF_EMPTY
+    ] = None
 
 
 _IMPORT = "an import from a source"
@@ -219,6 +227,8 @@ class Nic(Stored):
         int, Since(SPEED_SPEC_VERSION, "a --nic-ring above 256"), OMITTED_IF_EMPTY
     ] = 0
     """The entries of each receive queue, which the guest sees; 0 for QEMU's 256. Only virtio has it."""
+    isolated: Annotated[bool, Since(TRIAL_NICS_SPEC_VERSION, _TRIAL_NICS), OMITTED_IF_EMPTY] = False
+    """Whether it reaches nothing. Its kind is user, as it has neither a tap nor a reservation."""
 
     def number(self) -> int:
         """Return the number in the names net0 and eth0, which stays when another NIC is removed."""

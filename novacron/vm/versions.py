@@ -29,6 +29,7 @@ REBUILD_SPEC_VERSION: Final = 10  # of the releases that know the instance id of
 HEIRS_SPEC_VERSION: Final = 10  # of the releases whose VMs follow a peer that was restored
 EJECTION_SPEC_VERSION: Final = 11  # of the releases that leave out what a guest has ejected
 SPEED_SPEC_VERSION: Final = 12  # of the CPU's flags, NUMA, CPU shares, and the tuning of I/O
+TRIAL_NICS_SPEC_VERSION: Final = 13  # of the isolated NICs of trials
 GUEST_VIEW_SPEC_VERSION: Final = 13  # of kept PCI addresses and serial numbers, and a fifth NIC
 WINDOWS_SPEC_VERSION: Final = 13  # of the ConfigDrive, and of VMs that are not frozen
 

@@ -408,6 +408,9 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "database.md": {"The cache": "is for Redis; tests/cache/test_guide.py checks it"},
     "audit.md": {"Protecting the anchors": "is SQL; tests/cluster/anchoring/test_node.py runs it"},
     "boot-analysis.md": {"": "shows no output; tests/boot/analysis has each analysis"},
+    "trial-report.md": {
+        "": "tests/orchestration/imports/sources/test_trial_nics.py has this guest"
+    },
     "from-proxmox.md": {"": "needs Proxmox VE; moving-in.md runs the same commands on libvirt"},
     "from-vmware.md": {"": "needs ESXi; moving-in.md runs the same commands on libvirt"},
     "two-networks.md": {"": "tests/integration/test_second_address.py runs its commands"},

@@ -87,7 +87,7 @@ def test_moving_in_needs_no_terminal(
     submit(browser, "Check")
     submit(browser, "Start trial")
     done(browser, "Try wiki")
-    assert node.ask("vms/wiki-trial")["nics"] == []
+    assert all(nic["isolated"] for nic in node.ask("vms/wiki-trial")["nics"])
     browser.click("End trial")
     submit(browser, "Discard")
     submit(browser, "Close")

@@ -76,7 +76,7 @@ OPTIONS = section(
         "shut the VM down there, start it here at once, and copy its disks while it runs",
         newer=True,
     ),
-    flag("--trial", "boot a stopped VM here without a network, then discard it", newer=True),
+    flag("--trial", "boot a stopped VM here on an isolated network, then discard it", newer=True),
     option(
         "--tag TAG",
         "all VMs with this tag there, in their start order",

@@ -139,7 +139,6 @@ def _check_options(args: argparse.Namespace, *, is_wave: bool) -> None:
     options.refuse(args, ["disk"], "a source")
     if args.trial:
         options.refuse(args, ["live", "limit"], "a trial, which copies nothing")
-        options.refuse(args, ["map_network"], "a trial, which has no network")
     else:
         options.refuse(args, ["keep"], "an import without --trial")
     if not args.live:

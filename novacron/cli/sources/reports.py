@@ -119,7 +119,8 @@ def _format_outcome(vm: responses.SourceVmOutcome, source: str) -> str:
         case "trial":
             until = f" at {format_time(vm['expires_at'])}" if vm["expires_at"] else " later"
             return (
-                f"started {name}, a trial of {origin} without a network\n"
+                f"started {name}, a trial of {origin} whose NICs reach nothing\n"
+                f"`novacron vm show {name}` reports the names and addresses that its guest comes up with\n"
                 f"it is discarded{until}, or by `novacron vm import {name} --cancel`"
             )
         case "skipped":

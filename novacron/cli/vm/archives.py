@@ -215,7 +215,7 @@ COMMANDS = [
             "novacron vm import web.tar --name web-2": "under another name",
             "novacron vm import shop.ova --network lan --dry-run": "show what it would become",
             "novacron vm import 100.conf --disk scsi0=/dev/pve/vm-100-disk-0": "from Proxmox",
-            "novacron vm import old:shop --trial": "boot it here without a network, then discard it",
+            "novacron vm import old:shop --trial": "boot it here on an isolated network, then discard it",
             "novacron vm import old:shop --live --map-network vmbr0=lan": "down for one reboot",
             "novacron vm import old --tag wave-1 --live": "many, in their start order",
             "novacron vm import shop --limit 20M": "change the rate of its copy",

@@ -44,7 +44,9 @@ def _nic_fields(nic: responses.NicView, loopback_why: str) -> dict[str, object]:
         for name in ("kind", "network", "bridge", "mac", "addresses", "mtu", "name", "model")
     }
     fields |= {name: nic.get(name) for name in ("kept_address", "kept_name")}
-    if nic.get("network"):
+    if nic.get("isolated"):
+        fields["kind"] = "isolated"
+    elif nic.get("network"):
         limit = nic["limit_bits_per_second"]
         fields |= {"queues": nic["queues"], "anti_spoofing": nic["anti_spoofing"]}
         fields["rate_limit"] = format_bit_rate(limit) if limit else None

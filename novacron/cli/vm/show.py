@@ -21,6 +21,7 @@ from novacron.cli.vm.arguments import VM, fetch_vm, parse_tags
 from novacron.cli.vm.check import promise_fields
 from novacron.cli.vm.growth import growth_fields
 from novacron.cli.vm.network_summary import format_port, network_fields
+from novacron.cli.vm.trial_report import trial_fields
 from novacron.errors import ApiError
 from novacron.parsing.project_names import DEFAULT_PROJECT
 
@@ -172,7 +173,7 @@ def _format_yaml(args: argparse.Namespace, vm: responses.Vm) -> str:
 
 def _format_vm(client: NodeClient, vm: responses.Vm) -> str:
     fields = _with_image_names(client, vm) | network_fields(client, vm) | growth_fields(vm)
-    return pairs(display_fields(fields | promise_fields(vm)))
+    return pairs(display_fields(fields | promise_fields(vm) | trial_fields(vm)))
 
 
 def _with_image_names(client: NodeClient, vm: responses.Vm) -> dict[str, object]:

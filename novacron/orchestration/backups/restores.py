@@ -159,7 +159,7 @@ class BackupRestores:
         guest, others = instance_id(saved), self._inventory.vms.values()
         # A MAC that is taken on this node is replaced before the others are reserved.
         macs = {nic.mac.lower() for nic in saved.nics if nic.network}
-        macs -= {nic.mac.lower() for other in others for nic in other.nics}
+        macs -= {nic.mac.lower() for other in others for nic in other.nics if not nic.isolated}
         is_same_guest = (
             short_name(vm.name).lower() == short_name(saved.name).lower()
             and all(instance_id(other) != guest for other in others)

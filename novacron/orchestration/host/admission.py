@@ -48,6 +48,7 @@ from novacron.vm.errors import (
 )
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.networks import tap
+from novacron.vm.networks.isolation import check_stays_isolated
 from novacron.vm.qemu import io_threads
 from novacron.vm.qemu.address_space import check_bootable
 from novacron.vm.qemu.command_line import CPU_MODEL
@@ -187,6 +188,7 @@ class VmAdmission:
         if purpose in (Purpose.EDIT, Purpose.RESTORE) and (now := self._inventory.find(vm.id)):
             # The inventory would refuse only once the guest has been stopped.
             check_keeps_disks(now, vm, f"{purpose.value} {vm.name}")
+            check_stays_isolated(now, vm, f"{purpose.value} {vm.name}")
         if purpose in _CHARGED and not trial:
             await self.projects.check_images(vm, before, request.error_summary)
             await self.projects.check(vm, request.error_summary, replaced=replaced)

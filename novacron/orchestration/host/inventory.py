@@ -22,6 +22,7 @@ from novacron.tasks.references import as_name, find, may_be_prefix, name_bits, u
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
+from novacron.vm.networks.isolation import check_stays_isolated
 from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.images.names import content_reference
@@ -237,6 +238,7 @@ class Inventory:
             vm = change(before)
             if not is_rollback:
                 check_keeps_disks(before, vm, f"change {before.name}")
+                check_stays_isolated(before, vm, f"change {before.name}")
             if (vm.disks, vm.nics) != (before.disks, before.nics) and _has_limits(before):
                 vm = remembering_removed(before, vm)
             vm = await self._save_vm_and_referrers(vm, store or self._records.apply)

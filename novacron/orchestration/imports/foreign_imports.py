@@ -21,6 +21,7 @@ from novacron.orchestration.host.costs import (
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.mixed_releases import note_on_generation_id
 from novacron.orchestration.imports.guest_view import with_guest_view
+from novacron.orchestration.imports.isolated_nics import with_isolated_nics
 from novacron.orchestration.imports.requests import ImportOptions, PlanImport, SendVm
 from novacron.orchestration.imports.scheduling import with_scheduling_of
 from novacron.orchestration.imports.source_io import Destination, with_source_io
@@ -49,6 +50,7 @@ from novacron.vm.foreign.model import BootDevice, ForeignNic, ForeignVm, import_
 from novacron.vm.foreign.package import find_descriptor
 from novacron.vm.foreign.segments import is_part_of_network, segment_name
 from novacron.vm.networks.drivers import USER_NETWORK
+from novacron.vm.networks.isolation import ISOLATED_NETWORK
 from novacron.vm.qemu import io_threads
 from novacron.vm.qemu.aio_probe import is_native
 from novacron.vm.qemu.machine_types import for_chipset
@@ -198,7 +200,12 @@ class ForeignImports:
         return vm, omitted
 
     async def build_vm(
-        self, source: ForeignVm, options: ImportOptions, platform: Platform
+        self,
+        source: ForeignVm,
+        options: ImportOptions,
+        platform: Platform,
+        *,
+        isolated: bool = False,
     ) -> tuple[Vm, tuple[str, ...]]:
         """Return the VM, which is not admitted yet, and what it lacks of *source*.
 
@@ -224,7 +231,7 @@ class ForeignImports:
         omitted += filter(None, [frozen])
         if not platform.is_sure:
             omitted.append(note_on_cpu(vm.name))
-        vm = await self._with_nics(vm, source.nics, options, omitted)
+        vm = await self._with_nics(vm, source.nics, options, omitted, isolated=isolated)
         keeps_view = await self._admission.releases.all_support(GUEST_VIEW_SPEC_VERSION)
         vm, lost_names = with_guest_view(vm, source, is_supported=keeps_view)
         omitted += lost_names
@@ -248,7 +255,13 @@ class ForeignImports:
         return Destination(is_supported, why, has_native_aio, why_no_thread)
 
     async def _with_nics(
-        self, vm: Vm, sources: tuple[ForeignNic, ...], options: ImportOptions, omitted: list[str]
+        self,
+        vm: Vm,
+        sources: tuple[ForeignNic, ...],
+        options: ImportOptions,
+        omitted: list[str],
+        *,
+        isolated: bool,
     ) -> Vm:
         request = await self._reservations.with_default_network(CreateVm(name=vm.name))
         default = [nic.network for nic in request.nics]
@@ -272,6 +285,8 @@ class ForeignImports:
             if not source.adapter.startswith(source.model):
                 omitted.append(f"the {source.adapter} model of {source.label}: it is an e1000e")
             wanted.append(NewNic(network=network, mac=mac, model=source.model))
+        if isolated:
+            return with_isolated_nics(vm, wanted)
         return await self._reservations.plan(vm, CreateVm(name=vm.name, nics=tuple(wanted)))
 
 
@@ -339,7 +354,7 @@ def _plan_view(
         "disks": disks,
         "nics": [
             {
-                "network": nic.network or nic.kind,
+                "network": ISOLATED_NETWORK if nic.isolated else nic.network or nic.kind,
                 "model": nic.model,
                 "mac": nic.mac,
                 "source": source,

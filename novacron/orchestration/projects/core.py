@@ -268,6 +268,8 @@ def added_needs(before: Vm, after: Vm) -> list[Need]:
 
 
 def _needs_of_nic(project: str, nic: Nic) -> Iterator[Need]:
+    if nic.isolated:
+        return
     if nic.kind == "bridge":
         yield Need(f"the host bridge {nic.bridge}", "bridges")
     elif nic.kind == "user":

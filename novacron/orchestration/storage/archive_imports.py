@@ -204,7 +204,8 @@ class VmImports:
         return vm
 
     def _taken_macs(self) -> set[str]:
-        return {nic.mac.lower() for vm in self._inventory.vms.values() for nic in vm.nics}
+        nics = (nic for vm in self._inventory.vms.values() for nic in vm.nics)
+        return {nic.mac.lower() for nic in nics if not nic.isolated}
 
     async def _create_vm_from_archive(self, task: TaskContext, arguments: Import) -> None:
         received = unpacking.upload_from_dict(arguments.received)

@@ -69,7 +69,7 @@ def without_taken(
         notes.append(f"port {format_port(port)} is in use by {user}, so it is no longer published")
         return False
 
-    macs = {nic.mac.lower() for other in others for nic in other.nics}
+    macs = {nic.mac.lower() for other in others for nic in other.nics if not nic.isolated}
     taken = {nic.id for nic in vm.nics if nic.kind == "user" and nic.mac.lower() in macs}
     nics = tuple(
         nic.model_copy(update={"publish": tuple(filter(is_free, nic.publish))})

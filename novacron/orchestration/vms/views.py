@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Never, cast
 
 from novacron.orchestration.host.hooks import LiveRestores
 from novacron.orchestration.host.power import VmPower
+from novacron.orchestration.vms.trial_views import trial_view
 from novacron.pacing import clock
 from novacron.parsing.project_names import project_of
 from novacron.tasks.kinds import holding_of
@@ -201,6 +202,7 @@ def live_import_view(
         "problem": "" if origin.halted else problem,
         "halted": origin.halted,
         "remedy": halted_remedy(vm) if origin.halted else "",
+        "trial_network": trial_view(vm),
     }
 
 
@@ -245,6 +247,7 @@ def nic_view(nic: Nic, vm: Vm) -> responses.NicView:
         "imposed_bits_per_second": _imposed(nic.limit_bits_per_second, nic.imposed_bits_per_second),
         "trunk": format_trunk(nic.trunk) or None,
         "host_loopback": nic.kind == "user" and nic.host_loopback,
+        "isolated": nic.isolated,
     }
     if kept_place(vm, nic):
         shown["kept_address"], shown["kept_name"] = pci_address(vm, nic), udev_name(vm, nic)

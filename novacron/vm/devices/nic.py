@@ -117,6 +117,7 @@ class NicDevice(Device):
         device |= boot_arguments(vm, self.nic)
         return [
             ("netdev", _encode_option(self.qemu_netdev_arguments(taps, vhosts), "type")),
+            *self.driver.filter_options(self.netdev_id),
             ("device", _encode_option(device, "driver")),
         ]
 
@@ -196,7 +197,8 @@ def check_hot_pluggable(nic: Nic, vm: Vm, what: str) -> None:
 
 def user_netdev_id(hardware: Hardware) -> str | None:
     """Return QEMU's id of the VM's user network, if it has one."""
-    return next((one.netdev_id for one in nics_of(hardware) if one.nic.kind == "user"), None)
+    users = (one for one in nics_of(hardware) if one.nic.kind == "user" and not one.nic.isolated)
+    return next((one.netdev_id for one in users), None)
 
 
 def _encode_option(arguments: dict[str, Any], first: str) -> str:

@@ -49,6 +49,10 @@ class NetworkDriver(ABC):
     def check_host_support(self, allowed_bridges: tuple[str, ...]) -> None:  # noqa: B027
         """Raise VmError if this host's configuration rules the NIC out."""
 
+    def filter_options(self, netdev_id: str) -> Sequence[tuple[str, str]]:
+        """Return what QEMU's command line needs besides the netdev. Such a NIC is not hot-plugged."""
+        return ()
+
     @abstractmethod
     async def open(self, vm: Vm, sources: TapSources) -> PortDescriptors:
         """Open what the sandboxed QEMU cannot; the caller closes it. Raises VmError."""

@@ -8,6 +8,7 @@ from typing import Any
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.networks.bridges import check_bridge
 from novacron.vm.networks.driver import NetworkDriver, TapSources
+from novacron.vm.networks.isolation import IsolatedDriver
 from novacron.vm.networks.messages import PortDescriptors
 from novacron.vm.spec import Hardware, Nic, Vm
 
@@ -105,7 +106,7 @@ DRIVERS: Mapping[str, type[NetworkDriver]] = {
 
 
 def driver_of(nic: Nic) -> NetworkDriver:
-    return DRIVERS[nic.kind](nic)
+    return IsolatedDriver(nic) if nic.isolated else DRIVERS[nic.kind](nic)
 
 
 def managed_nics(hardware: Hardware) -> list[Nic]:

@@ -15,6 +15,7 @@ class _Response(BaseModel):
 class _Address(_Response):
     # Windows appends the scope to a link-local address.
     text: str = Field(alias="ip-address", pattern=r"^[0-9A-Fa-f:.]{2,45}(%[0-9A-Za-z._-]{1,32})?$")
+    prefix: int | None = None
 
 
 class _Statistics(_Response):
@@ -24,6 +25,7 @@ class _Statistics(_Response):
 
 class _Nic(_Response):
     name: str = Field(max_length=256)
+    mac: str = Field(default="", alias="hardware-address", max_length=256)
     addresses: list[_Address] = Field(default_factory=list, alias="ip-addresses")
     statistics: _Statistics = Field(default_factory=_Statistics)
 

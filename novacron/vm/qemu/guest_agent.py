@@ -11,7 +11,7 @@ import ipaddress
 import json
 import math
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, TypeVar
@@ -56,6 +56,9 @@ class Interface(Record):
     received: int
     sent: int
     """Bytes since the guest started."""
+    is_counted: bool = False  # whether the agent has told these
+    mac: str = ""  # in lower case
+    prefixes: Mapping[str, int] = {}  # by address
 
 
 class ExecResult(Record):
@@ -236,7 +239,20 @@ class GuestAgent:
             routed = [text for text in addresses if _is_routable(text)][:room]
             room -= len(routed)
             counted = nic.statistics
-            found.append(Interface(nic.name, tuple(routed), counted.rx_bytes, counted.tx_bytes))
+            prefixes = {one.text: one.prefix for one in nic.addresses if one.prefix}
+            found.append(
+                Interface(
+                    nic.name,
+                    tuple(routed),
+                    counted.rx_bytes,
+                    counted.tx_bytes,
+                    is_counted=bool(counted.model_fields_set),
+                    mac=nic.mac.lower(),
+                    prefixes={
+                        one: prefixes[one] for one in routed if 0 < prefixes.get(one, 0) <= 128
+                    },
+                )
+            )
         return found
 
     def _validate_response(self, read: Callable[[Any], T], response: object) -> T:

@@ -66,7 +66,9 @@ def opened_library() -> Iterator[int | None]:
 
 def why_open(hardware: Hardware, directory: Path) -> str:
     """Return why the QEMU that runs in *directory* is not guarded as *hardware* asks; else empty."""
-    asked = any(nic.kind == "user" and not nic.host_loopback for nic in hardware.nics)
+    asked = any(
+        nic.kind == "user" and not (nic.host_loopback or nic.isolated) for nic in hardware.nics
+    )
     if not asked or os.path.exists(directory / MARKER):
         return ""
     if not is_wanted(hardware):

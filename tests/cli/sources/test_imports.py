@@ -136,7 +136,6 @@ def test_a_wave_fails_if_one_of_its_vms_does(command: Command, rest: Answers) ->
         ("old:shop --all", "--all does not apply"),
         ("old --all --tag a", "--tag does not apply"),
         ("old:shop --trial --live --limit none", "--live, --limit do not apply"),
-        ("old:shop --trial --map-network a=b", "--map-network does not apply"),
         ("old:shop --power-off", "--power-off does not apply"),
         ("old:shop --keep 1h", "--keep does not apply"),
         ("old:shop --yes", "--yes does not apply"),

@@ -30,6 +30,7 @@ from novacron.orchestration.imports.sources.originals import Originals
 from novacron.orchestration.imports.sources.pool_moves import as_it_arrives
 from novacron.orchestration.imports.sources.records import Import, Source, origin_of
 from novacron.orchestration.imports.sources.requests import ImportFromSource
+from novacron.orchestration.imports.sources.trial_nics import NO_NICS, trial_networks
 from novacron.orchestration.imports.variables import as_decided, notes_on_decision, read_imported
 from novacron.orchestration.networks.records import NETWORKS, NICS
 from novacron.orchestration.nodes.vm_catalog.records import VMS
@@ -46,6 +47,7 @@ from novacron.vm.spec import Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.backup_chains import imported_disks
 from novacron.vm.uefi.imported import ImportedVariables
+from novacron.vm.versions import TRIAL_NICS_SPEC_VERSION
 
 
 class Space(PeerMessage):
@@ -180,10 +182,16 @@ class Planner:
         name = request.name
         if request.trial and not name and whole.name:
             name = with_suffix(in_project(project, whole.name), "trial")
-        nics = () if request.trial else whole.nics
+        nics = whole.nics
         vlans = {name: one.vlan or 0 for name, one in self._cluster.view(NETWORKS).items()}
         networks, unmapped = choose_networks(nics, request.network_map, project, vlans)
-        plan.networks = networks
+        if not request.trial:
+            plan.networks = networks
+        elif nics and not await self._admission.releases.all_support(TRIAL_NICS_SPEC_VERSION):
+            plan.warnings.append(NO_NICS)
+            nics, networks, unmapped = (), {}, []
+        else:
+            networks, unmapped = trial_networks(nics, request.network_map), []
         for lacking in dict.fromkeys(map(network_of, unmapped)):
             plan.refuse(
                 f"no network is given for {lacking}",
@@ -199,7 +207,9 @@ class Planner:
         ).model_copy(update={"networks": ",".join(networks.values())})
         order = tuple(one for one in whole.boot_order if one not in unmapped)
         foreign = whole._replace(nics=tuple(networks), boot_order=order)
-        vm, omitted = await self._foreign.build_vm(foreign, options, platform)
+        vm, omitted = await self._foreign.build_vm(
+            foreign, options, platform, isolated=request.trial
+        )
         autostart = "always" if plan.original.startup.autostart else vm.autostart
         settings = {"autostart": autostart, "tags": kept_tags(plan.original)}
         plan.vm = vm.model_copy(update={"autostart": "never"} if request.trial else settings)

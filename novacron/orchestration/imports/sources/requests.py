@@ -106,7 +106,7 @@ class ImportFromSource(OfSource):
     )
     trial: bool = Field(
         False,
-        description="Boot a VM that is stopped at the source without a network, copy nothing, and discard it afterwards.",
+        description="Boot a VM that is stopped at the source with isolated NICs, copy nothing, and discard it afterwards.",
     )
     name: FullName | None = Field(
         None, description="The name of a single VM. Null: its own, with `-trial` for a trial."

@@ -20,6 +20,7 @@ from novacron.orchestration.imports.sources.pool_moves import PoolMoves
 from novacron.orchestration.imports.sources.registry import SourceRegistry
 from novacron.orchestration.imports.sources.shares import Shares
 from novacron.orchestration.imports.sources.takeovers import Takeovers
+from novacron.orchestration.imports.sources.trial_reports import TrialReports
 from novacron.orchestration.imports.sources.trials import Trials
 from novacron.orchestration.imports.sources.waves import Waves
 from novacron.orchestration.nodes.wiring import NodeServices
@@ -62,6 +63,12 @@ class SourceServices(FeatureServices):
         )
         self.cancellations = Cancellations(host, originals, copies, provisioner)
         self.trials = Trials(host, cluster, provisioner)
+        self.trial_reports = TrialReports(host)
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return self.copies.controller, self.originals.controller, self.trials.controller
+        return (
+            self.copies.controller,
+            self.originals.controller,
+            self.trials.controller,
+            self.trial_reports.controller,
+        )

@@ -110,14 +110,17 @@ async def test_a_wave_copies_a_few_at_a_time_and_survives_a_restart(root, old, t
             admin.assert_disk(name, disk)
 
 
-async def test_a_trial_has_no_nic_changes_nothing_and_gives_way_to_the_import(root, old, tmp_path):
+async def test_a_trial_changes_nothing_and_gives_way_to_the_import(root, old, tmp_path):
     id, _ = define(old, tmp_path, "shop", autostart=True, mac="52:54:00:12:34:56")
     before = old.virsh("dumpxml", id)
     async with admin_at(root, old) as admin:
         outcome = await admin.imported("shop", trial=True)
         assert (outcome["name"], outcome["state"]) == ("shop-trial", "trial")
         vm = await admin("vm.read", vm="shop-trial")
-        assert (vm["state"], vm["nics"], vm["live_import"]["copied_bytes"]) == ("running", [], 0)
+        assert (vm["state"], vm["live_import"]["copied_bytes"]) == ("running", 0)
+        assert [(nic["mac"], nic["isolated"]) for nic in vm["nics"]] == [
+            ("52:54:00:12:34:56", True)
+        ]
         assert (old.virsh("dumpxml", id), has_autostart(old, id)) == (before, True)
         await admin.refused("source.remove", "vm.conflict")
         await admin.imported("shop", network_map=[{"source": "NIC 1", "network": "user"}])

@@ -56,7 +56,7 @@ export const bulletBanner = (tone, title, texts) =>
 /** Render what an import does not carry over. */
 export const omissions = (result) => bulletBanner("warn", "Not carried over:", result.not_carried_over);
 
-const OUTCOMES = { running: "runs here", stopped: "is here, and stopped", trial: "runs here without a network" };
+const OUTCOMES = { running: "runs here", stopped: "is here, and stopped", trial: "runs here, isolated; its page reports the guest's addresses" };
 
 /** Render what an import from a source has done with each VM. */
 const importOutcomes = ({ vms }) =>

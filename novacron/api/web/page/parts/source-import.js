@@ -11,6 +11,7 @@ import { networkChoices } from "./network-forms.js";
 import { bulletBanner, omissions, waitForTask } from "./notices.js";
 import { poolChoices } from "./pool-choices.js";
 import { defaultPool, shortName, targetProject } from "./projects.js";
+import { trialNetwork } from "./trial-network.js";
 import { plannedFacts } from "./vm-import.js";
 import { actionButton, card, errorBanner, facts, note, row, warning } from "./widgets.js";
 
@@ -109,7 +110,7 @@ export const tryVm = (source, vm) =>
   openOnce(async () => {
     const { pools } = await get("/pools");
     const fields = [
-      h("p", {}, "Boots the VM here without a network, and copies nothing. It must be stopped at the source, and stay so. What the guest writes is discarded."),
+      h("p", {}, "Boots the VM here with NICs that reach nothing, and copies nothing. It must be stopped at the source, and stay so. What the guest writes is discarded."),
       pair(poolField(pools), field("Discard after", "trial_seconds", { parse: parseInterval, placeholder: "1h" })),
       h("details", {}, h("summary", {}, "More options"), nameField(), sizeFields()),
     ];
@@ -164,8 +165,9 @@ export function importProgress({ id, stranded, live_import: copy }) {
       "Rate limit": copy.limit_bytes_per_second > 0 && rate(copy.limit_bytes_per_second),
       "Written here": copy.written_bytes != null && bytes(copy.written_bytes),
     }),
+    copy.trial_network && trialNetwork(copy.trial_network),
     row(
-      note(copy.trial ? "The VM has no network, and reads its disks from the source." : "Keep the source up until the copy ends. Snapshots, backups and migrations must wait for it."),
+      note(copy.trial ? "The VM's NICs reach nothing, and it reads its disks from the source." : "Keep the source up until the copy ends. Snapshots, backups and migrations must wait for it."),
       !stranded && !copy.trial && !copy.halted && actionButton("Limit rate", () => limitCopy(id, copy.limit_bytes_per_second)),
       !stranded && cancelButton(id, copy.trial),
     ),

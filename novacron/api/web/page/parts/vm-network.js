@@ -14,7 +14,7 @@ import { actionButton, empty, link, list, note, row, warning } from "./widgets.j
 const POLICIES = [["allow", "Allow"], ["deny", "Deny"]];
 
 /** Return what a NIC is attached to. */
-export const nicNetwork = (nic) => shortName(nic.network) ?? nic.bridge ?? "user";
+export const nicNetwork = (nic) => shortName(nic.network) ?? nic.bridge ?? (nic.isolated ? "isolated" : "user");
 
 const spoofingFields = (nic) => [
   field("VLAN trunk", "trunk", {
