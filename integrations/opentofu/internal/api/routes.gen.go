@@ -342,6 +342,9 @@ type PlanVmReplaceParams struct {
 	OnNodeLoss       *string           `json:"on_node_loss,omitzero"`
 	ReplicateSeconds *int64            `json:"replicate_seconds,omitzero"`
 	OnHostShutdown   *string           `json:"on_host_shutdown,omitzero"`
+	FreezeBackups    *bool             `json:"freeze_backups,omitzero"`
+	FreezeReplicas   *bool             `json:"freeze_replicas,omitzero"`
+	FreezeSites      *bool             `json:"freeze_sites,omitzero"`
 	Protect          *bool             `json:"protect,omitzero"`
 	Tags             []string          `json:"tags,omitzero"`
 	Description      *string           `json:"description,omitzero"`
@@ -574,6 +577,9 @@ type VmCreateParams struct {
 	OnNodeLoss       *string           `json:"on_node_loss,omitzero"`
 	ReplicateSeconds *int64            `json:"replicate_seconds,omitzero"`
 	OnHostShutdown   *string           `json:"on_host_shutdown,omitzero"`
+	FreezeBackups    *bool             `json:"freeze_backups,omitzero"`
+	FreezeReplicas   *bool             `json:"freeze_replicas,omitzero"`
+	FreezeSites      *bool             `json:"freeze_sites,omitzero"`
 	Protect          *bool             `json:"protect,omitzero"`
 	Tags             []string          `json:"tags,omitzero"`
 	Description      *string           `json:"description,omitzero"`
@@ -698,6 +704,9 @@ type VmEditParams struct {
 	OnNodeLoss       *string           `json:"on_node_loss,omitzero"`
 	ReplicateSeconds *int64            `json:"replicate_seconds,omitzero"`
 	OnHostShutdown   *string           `json:"on_host_shutdown,omitzero"`
+	FreezeBackups    *bool             `json:"freeze_backups,omitzero"`
+	FreezeReplicas   *bool             `json:"freeze_replicas,omitzero"`
+	FreezeSites      *bool             `json:"freeze_sites,omitzero"`
 	Protect          *bool             `json:"protect,omitzero"`
 	Tags             []string          `json:"tags,omitzero"`
 	Description      *string           `json:"description,omitzero"`

@@ -316,6 +316,7 @@ type DiskView struct {
 	ImposedBytesPerSecond *int64  `json:"imposed_bytes_per_second,omitzero"`
 	ManagedBy             *string `json:"managed_by,omitzero"`
 	SnapshotBytes         *int64  `json:"snapshot_bytes,omitzero"`
+	Serial                *string `json:"serial,omitzero"`
 }
 
 type DrainResult struct {
@@ -648,6 +649,8 @@ type NicView struct {
 	HostLoopback         *bool    `json:"host_loopback,omitzero"`
 	Publishes            *bool    `json:"publishes,omitzero"`
 	ManagedBy            *string  `json:"managed_by,omitzero"`
+	KeptAddress          *string  `json:"kept_address,omitzero"`
+	KeptName             *string  `json:"kept_name,omitzero"`
 }
 
 type NodeAnswer struct {
@@ -1079,8 +1082,10 @@ type SourceVmOutcome struct {
 	SourceVM       string   `json:"source_vm"`
 	Name           string   `json:"name"`
 	ID             *string  `json:"id"`
+	Node           *string  `json:"node,omitzero"`
 	State          string   `json:"state"`
 	Why            string   `json:"why"`
+	Needs          []string `json:"needs,omitzero"`
 	NotCarriedOver []string `json:"not_carried_over"`
 	Warnings       []string `json:"warnings"`
 	ExpiresAt      *float64 `json:"expires_at"`
@@ -1294,6 +1299,7 @@ type TypedResult struct {
 	SiteVerify        *TaskNotes             `json:"site_verify,omitzero"`
 	SourceCancel      *ImportCancellation    `json:"source_cancel,omitzero"`
 	SourceImport      *SourceImportResult    `json:"source_import,omitzero"`
+	SourceMove        *VmResult              `json:"source_move,omitzero"`
 	SourceTake        *SourceTakeResult      `json:"source_take,omitzero"`
 	TrashPurge        *TrashPurgeResult      `json:"trash_purge,omitzero"`
 	TrashRestore      *TrashRestoreResult    `json:"trash_restore,omitzero"`
@@ -1407,6 +1413,9 @@ type Vm struct {
 	Uuid                   *string             `json:"uuid,omitzero"`
 	Numa                   *string             `json:"numa,omitzero"`
 	CPUShares              *int64              `json:"cpu_shares,omitzero"`
+	FreezeBackups          *bool               `json:"freeze_backups,omitzero"`
+	FreezeReplicas         *bool               `json:"freeze_replicas,omitzero"`
+	FreezeSites            *bool               `json:"freeze_sites,omitzero"`
 	Cpus                   int64               `json:"cpus"`
 	MemoryBytes            int64               `json:"memory_bytes"`
 	PciDevices             []string            `json:"pci_devices,omitzero"`
