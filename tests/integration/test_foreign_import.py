@@ -63,8 +63,15 @@ def assert_holds(node, cli, name, disk, *disk_names):
 
 def test_each_descriptor_format_is_imported_as_a_vm_with_its_data(node, cli, disk, tmp_path):
     ovf, manifest, vmdk = files = write_ovf(tmp_path, disk)
-    assert f"e1000e, {MAC}" in cli("vm", "import", pack(files), "--dry-run")
-    assert "not carried over:\n  device <b>Sound" in cli("vm", "import", pack(files[::-1]))
+    assert f"e1000e, {MAC}, in network user, from NIC 1 (VM Network), as ens3" in cli(
+        "vm", "import", pack(files), "--dry-run"
+    )
+    losses = cli("vm", "import", pack(files[::-1])).partition("not carried over:")[2]
+    assert "\n  device <b>Sound" in losses
+    assert (
+        "the name of NIC 1 in the guest, which the descriptor does not tell: it becomes ens3"
+        in losses
+    )
     assert assert_holds(node, cli, "shop", disk, "root")["nics"][0]["mac"] == MAC
     assert "already exists" in cli("vm", "import", ovf, "--dry-run", fails=True)
 
@@ -184,6 +191,8 @@ def test_the_page_previews_and_imports(node, cli, disk, tmp_path, browser):
     browser.wait_for_text("Missing disks: shop-disk1.vmdk", "dialog")
     submit(browser, "Dry run", {"Files": pack(files)})
     browser.wait_for_text("device <b>Sound", "dialog")
+    browser.wait_for_text("(VM Network), as ens3", "dialog")
+    browser.wait_for_text("preparing-guests.md#nics", "dialog li a")
     look(browser, "import")
     (packed := tmp_path / "shop.ova.gz").write_bytes(gzip.compress(pack(files).read_bytes()))
     submit(browser, "Dry run", {"Files": packed, "Memory": "384M"})

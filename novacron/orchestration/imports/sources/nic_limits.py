@@ -20,10 +20,10 @@ class Excess(Record):
 
 
 def excess_nics(
-    networks: Mapping[ForeignNic, str], unmapped: Sequence[ForeignNic], disk_count: int
+    networks: Mapping[ForeignNic, str], others: Sequence[ForeignNic], disk_count: int
 ) -> Iterator[Excess]:
-    """The *unmapped* NICs count too, so that a listing names the limit before any is mapped."""
-    nics = [*networks, *unmapped]
+    """*others* are isolated or unmapped. They count, so that a listing names the limit too."""
+    nics = [*networks, *others]
     limit = sum(slot not in DISK_SLOTS[:disk_count] for slot in NIC_SLOTS)
     if len(nics) > limit:
         subject = "a VM" if limit == MAX_NICS else f"a VM with {disk_count} disks"
@@ -35,13 +35,13 @@ def excess_nics(
     by_network: dict[str, list[ForeignNic]] = {}
     for nic, network in networks.items():
         by_network.setdefault(network.lower(), []).append(nic)
-    for network, (first, *others) in by_network.items():
-        if others:
-            labels = " and ".join(nic.label for nic in (first, *others))
+    for network, (first, *later) in by_network.items():
+        if later:
+            labels = " and ".join(nic.label for nic in (first, *later))
             yield Excess(
-                others,
+                later,
                 f"{labels} would join network {network}, and a VM can have only one NIC in each",
-                f"choose another with {_mappings(others[:1], 'NETWORK')}, or omit NICs with {_mappings(others[:_EXAMPLES], 'none')}",
+                f"choose another with {_mappings(later[:1], 'NETWORK')}, or omit NICs with {_mappings(later[:_EXAMPLES], 'none')}",
             )
 
 

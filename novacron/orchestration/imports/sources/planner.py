@@ -197,7 +197,8 @@ class Planner:
                 f"no network is given for {lacking}",
                 f"add {mapping_option(lacking)}, with `user` or one from `novacron network list`, or `none` to omit the NIC",
             )
-        for excess in [*excess_nics(networks, unmapped, len(whole.disks))]:
+        isolated = networks if request.trial else {}
+        for excess in [*excess_nics(plan.networks, [*unmapped, *isolated], len(whole.disks))]:
             plan.refuse(excess.why, excess.remedy)
             # The plan goes on without them, to find the other needs and the losses too.
             networks = {nic: one for nic, one in networks.items() if nic not in excess.nics}
@@ -206,7 +207,8 @@ class Planner:
             **request.model_dump(include={"pool", "cpus", "memory_bytes", "project"}), name=name
         ).model_copy(update={"networks": ",".join(networks.values())})
         order = tuple(one for one in whole.boot_order if one not in unmapped)
-        foreign = whole._replace(nics=tuple(networks), boot_order=order)
+        labels = tuple(one.label for one in whole.nics if one not in unmapped)
+        foreign = whole._replace(nics=tuple(networks), boot_order=order, nic_labels=labels)
         vm, omitted = await self._foreign.build_vm(
             foreign, options, platform, isolated=request.trial
         )

@@ -109,6 +109,28 @@ async def test_what_would_fail_is_refused_while_the_original_runs(root, old, tmp
         await admin.refused("source.import", "vm.capacity", vms=["shop"], **live)
 
 
+async def test_a_vm_with_too_many_nics_has_a_need_and_keeps_the_names_of_the_rest(
+    root, old, tmp_path
+):
+    nic = "<interface type='user'><model type='virtio'/></interface>"
+    define(old, tmp_path, "router", q35=True, extra_devices=nic * 11)
+    without_last = [{"source": "NIC 11", "network": None}]
+    async with admin_at(root, old) as admin:
+        [listed] = (await admin("source.vm.list"))["vms"]
+        assert (
+            "at most 10. Omit 1 of them, as with --map-network 'NIC 11=none'" in listed["needs"][-1]
+        )
+        twice = [{"source": f"NIC {one}", "network": "user"} for one in (1, 2)]
+        assert "--map-network 'NIC 2=none'" in await admin.needs("router", network_map=twice)
+        assert "at most 10" in await admin.needs("router", trial=True)
+        plan = await admin(
+            "source.import.plan", vms=["router"], trial=True, network_map=without_last
+        )
+        [vm] = plan["vms"]
+        names = [(one["former_guest_name"], one["guest_name"]) for one in vm["plan"]["nics"]]
+        assert (vm["needs"], names) == ([], [(f"enp{bus}s0",) * 2 for bus in range(1, 11)])
+
+
 @pytest.mark.parametrize("step", ["mark", "start"])
 async def test_a_failure_after_the_shutdown_starts_the_original_again(
     root, old, tmp_path, monkeypatch, step
