@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
+from novacron.orchestration.checks.doctor.component import HostDoctor
 from novacron.orchestration.sites.pairing import partner_releases
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.versions import SITES_SPEC_VERSION, WINDOWS_SPEC_VERSION
@@ -44,13 +45,13 @@ async def test_freezing_is_turned_off_only_once_the_other_site_can_keep_that(tmp
     async with sites(tmp_path) as ([main], _):
 
         async def advice():
-            findings = (await main.call("POST", "node/doctor"))["findings"]
-            return next(one["commands"] for one in findings if one["check"] == "freezing")
+            doctor = await main.real[HostDoctor].use()
+            return [*(await doctor._more_checks()["freezing"]()).commands]
 
         with patch.object(partner_releases, "SPEC_VERSION", WINDOWS_SPEC_VERSION - 1):
             await done(main, "vms", name="web", tags=["prod"], **windows)
             await protect(main, "web", every_seconds=3600)
-            with pytest.raises(AssertionError, match="409.*cannot turn off freezing for web"):
+            with pytest.raises(AssertionError, match=r"409.*cannot turn off freezing for web"):
                 await main.call("PATCH", "vms/web", freeze_sites=False)
             await send_round(main, "dr", "web")
         assert await advice() == ["novacron vm edit web --no-freeze-sites"]
