@@ -45,7 +45,7 @@ func (r *remote) importVM(ctx context.Context, reference string) (object, error)
 	if err != nil {
 		return nil, err
 	}
-	r.memo.adopt(whole, "protect", "secure_boot", "hyperv", "clock", "append", "boot_order")
+	r.memo.adopt(whole, "protect", "secure_boot", "hyperv", "clock", "append", "boot_order", "freeze_backups")
 	listed := object{}
 	bus := map[bool]string{false: "virtio", true: "sata"}[whole["os"] == "windows"]
 	natural := object{"size": diskSize.write(naturalSize), "bus": bus, "limit_iops": int64(0), "limit_bandwidth": "0"}
