@@ -43,3 +43,5 @@ class ImportPlan(TypedDict):
     disks: list[ImportedDisk]
     nics: list[ImportedNic]
     not_carried_over: Annotated[list[str], "What the import omits or replaces."]
+    uefi_variables_file: NotRequired[str]
+    """The file that keeps the VM's UEFI variables if it is uploaded too; absent if there is none."""

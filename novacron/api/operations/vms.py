@@ -122,7 +122,7 @@ class VmOperations(Group):
         )
 
     @operation("vm.import.plan", "POST /vms/import/plan", action="vm.create", dry_run="always")
-    @members(f"{IMPORT_FIELDS} descriptor")
+    @members(f"{IMPORT_FIELDS} descriptor uefi_variables")
     async def plan_import(
         self, caller: Caller, request: import_requests.PlanImport
     ) -> responses.ImportPlan:

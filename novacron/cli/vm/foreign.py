@@ -18,11 +18,11 @@ from novacron.cli.output.tables import cell, pairs
 from novacron.cli.storage.upload import open_file, upload
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import TaskRunner
-from novacron.cli.vm.foreign_files import open_files
+from novacron.cli.vm.foreign_files import locate_variables, open_files
 from novacron.cli.vm.tar_upload import upload_as_tar
 from novacron.errors import VmInvalidError
 from novacron.parsing.text import as_utf8
-from novacron.vm.foreign import package
+from novacron.vm.foreign import package, variables_file
 from novacron.vm.storage.images.formats import COMPRESSION_FORMATS, import_error
 
 if TYPE_CHECKING:
@@ -78,11 +78,19 @@ def send(
             plan = _request_plan(runner, options, descriptor)
             for name in (name for disk in plan["disks"] for name in disk["files"] if names):
                 package.find_disk_file(names, name)
+            if not compression and (content := _variables_in_tar(file, args.file, plan)):
+                plan = _request_plan(runner, options, descriptor, content)
             return plan, None if args.dry_run else upload(runner, "vms/import", query, args.file)
-        plan = _request_plan(runner, options, package.read_text(file, path.name, size))
+        descriptor, given = package.read_text(file, path.name, size), dict(args.disk)
+        plan = _request_plan(runner, options, descriptor)
         known = path.suffix.lower() in package.DESCRIPTOR_SUFFIXES
         files: dict[str, BinaryIO] = {path.name if known else "vm.conf": file}
-        files |= open_files(path, plan["disks"], dict(args.disk), opened)
+        name = plan.get("uefi_variables_file", "")
+        if found := name and locate_variables(path, name, given.pop(variables_file.LABEL, None)):
+            files[name] = opened.enter_context(open_file(str(found), "import")[0])
+            content = os.pread(files[name].fileno(), variables_file.MAX_FILE_BYTES, 0)
+            plan = _request_plan(runner, options, descriptor, content)
+        files |= open_files(path, plan["disks"], given, opened)
         return plan, None if args.dry_run else upload_as_tar(runner, "vms/import", query, files)
 
 
@@ -105,8 +113,10 @@ def _options(args: argparse.Namespace) -> dict[str, object]:
 
 
 def _request_plan(
-    runner: TaskRunner, options: dict[str, object], descriptor: str
+    runner: TaskRunner, options: dict[str, object], descriptor: str, variables: bytes = b""
 ) -> responses.ImportPlan:
+    if store := variables_file.store_in(variables):
+        options = options | {"uefi_variables": variables_file.encode(store)}
     plan: responses.ImportPlan = runner.client.post(
         "vms/import/plan", options | {"descriptor": descriptor}
     )
@@ -117,6 +127,19 @@ def _read_tar(file: BinaryIO, text: str) -> tuple[str, Collection[str]]:
     """Return the descriptor in a tar archive, and the names of all its files."""
     entries = dict(package.iterate_files(file, text))
     return _read_entry(file, entries[package.find_descriptor(entries, text)]), entries
+
+
+def _variables_in_tar(file: BinaryIO, text: str, plan: responses.ImportPlan) -> bytes:
+    if not (name := plan.get("uefi_variables_file")):
+        return b""
+    file.seek(0)
+    entries = dict(package.iterate_files(file, text))
+    try:
+        entry = entries[package.find_disk_file(entries, name)[0]]
+    except VmInvalidError:
+        return b""
+    size_bytes = min(entry.size, variables_file.MAX_FILE_BYTES)
+    return os.pread(file.fileno(), size_bytes, entry.offset_data)
 
 
 def _read_entry(file: BinaryIO, entry: tarfile.TarInfo) -> str:

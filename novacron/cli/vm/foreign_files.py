@@ -53,6 +53,14 @@ def open_files(
     return files
 
 
+def locate_variables(descriptor: Path, name: str, given: str | None) -> Path | None:
+    """Return the file with the UEFI variables, which a VM can do without."""
+    if given is not None:
+        return Path(given).expanduser()
+    with rights.as_reader(descriptor):
+        return _find_inside(descriptor.parent, *(name + one for one in package.VOLUME_SUFFIXES))
+
+
 def _locate_manifest(descriptor: Path) -> Iterator[tuple[str, Path, bool]]:
     for suffix in (".mf", ".cert") if descriptor.suffix.lower() == ".ovf" else ():
         if path := _find_inside(descriptor.parent, descriptor.stem + suffix):

@@ -25,6 +25,15 @@ from novacron.orchestration.imports.isolated_nics import with_isolated_nics
 from novacron.orchestration.imports.requests import ImportOptions, PlanImport, SendVm
 from novacron.orchestration.imports.scheduling import with_scheduling_of
 from novacron.orchestration.imports.source_io import Destination, with_source_io
+from novacron.orchestration.imports.variables import (
+    as_decided,
+    final_losses,
+    losses_of_files,
+    notes_on_decision,
+    read_imported,
+    read_staged,
+    with_unpacked_decision,
+)
 from novacron.orchestration.networks.addresses import parse_mac
 from novacron.orchestration.scheduler.cluster_cpu import note_on_cpu
 from novacron.orchestration.scheduler.service import Platform
@@ -37,8 +46,10 @@ from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import MIB
 from novacron.vm.archive.installation import UnpackedVm
 from novacron.vm.archive.members import disk_member_name
+from novacron.vm.devices import state_files
 from novacron.vm.devices.boot_order import boot_name
 from novacron.vm.devices.drive import serial_of
+from novacron.vm.devices.firmware import variables_file
 from novacron.vm.devices.nic_names import udev_name
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.devices.registry import writable_disks
@@ -49,6 +60,7 @@ from novacron.vm.foreign.disks import create_volumes, verify_files
 from novacron.vm.foreign.model import BootDevice, ForeignNic, ForeignVm, import_error
 from novacron.vm.foreign.package import find_descriptor
 from novacron.vm.foreign.segments import is_part_of_network, segment_name
+from novacron.vm.foreign.variables_file import decode
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.networks.isolation import ISOLATED_NETWORK
 from novacron.vm.qemu import io_threads
@@ -58,6 +70,7 @@ from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.direct_support import why_not_direct
 from novacron.vm.storage.images.file_streams import FileSource, announced_bytes
 from novacron.vm.storage.volumes import new_name
+from novacron.vm.uefi.imported import ImportedVariables
 from novacron.vm.versions import GUEST_VIEW_SPEC_VERSION, IDENTITY_SPEC_VERSION, SPEED_SPEC_VERSION
 
 if TYPE_CHECKING:
@@ -122,8 +135,12 @@ class ForeignImports:
         if request.descriptor.lstrip().startswith("{"):
             return await self._plan_export(request)
         source = await trio.to_thread.run_sync(read_descriptor, request.descriptor)
-        vm, omitted = await self._build_admitted_vm(source, request)
-        return describe_plan(vm, source, omitted)
+        variables = await read_imported(source, decode(request.uefi_variables))
+        vm, omitted = await self._build_admitted_vm(source, variables, request)
+        plan = describe_plan(vm, source, omitted)
+        if source.variables_file:
+            plan["uefi_variables_file"] = source.variables_file
+        return plan
 
     async def _plan_export(self, request: PlanImport) -> responses.ImportPlan:
         if request.networks or request.cpus or request.memory_bytes:
@@ -155,7 +172,9 @@ class ForeignImports:
         judge = await self._admission.projects.admit_upload(subject, "VM", expected)
         staged = await staging.receive(self._pools, pool, content, request.size, judge)
         try:
-            vm, omitted = await self._build_admitted_vm(await _read_source(staged), request)
+            source = await _read_source(staged)
+            variables = await read_staged(staged, source)
+            vm, omitted = await self._build_admitted_vm(source, variables, request)
             arguments = ImportForeign(vm=vm, staged=staged, omitted=omitted)
             return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
         except BaseException:
@@ -170,6 +189,8 @@ class ForeignImports:
 
         async def unpack(adapt: Adapt) -> UnpackedVm:
             converted = await create_volumes(self._pools, planned, staged, disks, progress, omitted)
+            if variables is not None:
+                await state_files.write(self._pools, variables_file(planned), variables.content)
             await staged.discard()
             vm = await adapt(converted)
             omitted.extend(
@@ -182,9 +203,13 @@ class ForeignImports:
         try:
             pool = self._pools.get(planned.pool)
             staged = await staging.unpack(self._pools, pool, staged, progress)
-            disks = (await _read_source(staged)).disks
+            source = await _read_source(staged)
+            disks, variables = source.disks, await read_staged(staged, source)
+            planned = with_unpacked_decision(planned, variables)
+            omitted[:] = final_losses(omitted, None, variables)
             origin: responses.VmOrigin = {}
-            if notes := await verify_files(staged, disks, progress):
+            notes = await verify_files(staged, disks, progress)
+            if notes := notes + notes_on_decision(source, variables):
                 origin["warning"] = "; ".join(notes)
             origin["not_carried_over"] = omitted
             await self._imports.create_vm(task, planned.id, planned.name, pool, unpack, origin)
@@ -192,12 +217,13 @@ class ForeignImports:
             await staged.discard()
 
     async def _build_admitted_vm(
-        self, source: ForeignVm, options: ImportOptions
+        self, source: ForeignVm, variables: ImportedVariables | None, options: ImportOptions
     ) -> tuple[Vm, tuple[str, ...]]:
+        source = as_decided(source, variables)
         with refusing_invalid_values():
             vm, omitted = await self.build_vm(source, options, await self.platform())
         await self._admission.admit(vm, Purpose.IMPORT)
-        return vm, omitted
+        return vm, losses_of_files(omitted, source, variables)
 
     async def build_vm(
         self,

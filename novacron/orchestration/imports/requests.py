@@ -12,6 +12,7 @@ from novacron.orchestration.frame.requests import (
     TargetProject,
 )
 from novacron.units import MIB
+from novacron.vm.foreign.variables_file import MAX_ENCODED_CHARACTERS
 from novacron.vm.settings import FULL_NAME_PATTERN, SETTINGS
 from novacron.vm.spec import MAX_NICS
 
@@ -46,6 +47,11 @@ class PlanImport(ImportOptions):
     descriptor: str = Field(
         max_length=MIB,
         description="An OVF, a .vmx file, a libvirt domain's XML, a Proxmox VM configuration, or an export's machine.json.",
+    )
+    uefi_variables: str = Field(
+        "",
+        max_length=MAX_ENCODED_CHARACTERS,
+        description="The raw content of the plan's `uefi_variables_file`, compressed with zlib, in base64. It decides about Secure Boot.",
     )
 
 

@@ -67,6 +67,7 @@ def read_elements(root: Element) -> ForeignVm:
     return vm._replace(
         name=re.sub(r"[^A-Za-z0-9.]+", "-", unaccented)[:63].strip("-."),
         secure_boot=vm.secure_boot and vm.uefi,
+        variables_file=vm.variables_file if vm.uefi and _is_file_name(vm.variables_file) else "",
         disks=tuple(sorted(checked.values(), key=lambda disk: disk != first)),
         boot_order=tuple(order),
         nic_labels=tuple(nic.label for nic in vm.nics),
@@ -103,6 +104,10 @@ def _checked_disks(disks: tuple[ForeignDisk, ...]) -> Iterator[ForeignDisk]:
             if not (is_named and re.fullmatch(r"[^\x00-\x1f]{1,255}", name)):
                 raise import_error(f"{name[:80]!r} is not a valid file name for a disk")
         yield disk._replace(files=files)
+
+
+def _is_file_name(name: str) -> bool:
+    return bool(name.strip(".")) and name.isprintable() and len(name) <= 255
 
 
 def _lost_state(vm: ForeignVm) -> Iterator[str]:

@@ -58,6 +58,7 @@ def read_domain(domain: Element) -> ForeignVm:
         q35=_is_q35(domain.one("os/type/@machine")),
         uefi=uefi,
         secure_boot=uefi and _has_secure_boot(domain.one("os")),
+        variables_file=_variables_file(domain),
         tpm=bool(domain.one("devices/tpm")),
         windows=windows or bool(domain.look("features/hyperv")),
         disks=tuple(disks.values()),
@@ -104,6 +105,13 @@ def _is_uefi(os: Element) -> bool:
     if os.peek("loader") and not (chosen or in_flash or by_name):
         os.note(f"the firmware {file_name_of(os.peek('loader'))[:60]}: the VM has a BIOS")
     return chosen or in_flash or by_name
+
+
+def _variables_file(domain: Element) -> str:
+    # Not peek(), which gives lower case.
+    paths = ("os/nvram/source/@file", "os/nvram/source/@dev", "os/nvram")
+    found = (one.value.strip() for path in paths for one in domain.look(path))
+    return file_name_of(next(filter(None, found), ""))
 
 
 def _has_secure_boot(os: Element) -> bool:

@@ -103,6 +103,7 @@ class ForeignVm(Record):
     numa: Literal["auto", "off"] = "auto"
     nic_labels: tuple[str, ...] = ()  # also of those that an import leaves out
     freezes: bool = True  # False if its host was told not to freeze its file systems
+    variables_file: str = ""  # the name of the file with its UEFI variables, if OVMF wrote one
     omitted: tuple[str, ...] = ()  # what is not carried over
 
 

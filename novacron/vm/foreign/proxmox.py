@@ -102,6 +102,7 @@ def read_configuration(config: Element) -> ForeignVm:
         q35=_is_q35(config.one("machine/type") or config.one("machine")),
         uefi=config.choice("bios", {"seabios": False, "ovmf": True}, False),
         secure_boot=config.flag("efidisk0/pre-enrolled-keys"),
+        variables_file=file_name_of(config.text("efidisk0") or config.text("efidisk0/file")),
         tpm=bool(config.one("tpmstate0")),
         windows=config.choice("ostype", IS_WINDOWS, config.peek("ostype").startswith("w")),
         disks=disks,

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 
 from novacron.vm.devices import state_files
 from novacron.vm.devices.firmware import variables_file
 from novacron.vm.devices.registry import companion_devices
-from novacron.vm.errors import VmConflictError
-from novacron.vm.foreign.descriptor import LOST_STATE, UEFI
+from novacron.vm.foreign.descriptor import UEFI
 from novacron.vm.sources.model import Firmware
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
@@ -23,29 +22,6 @@ def convert(vm: Vm, firmware: Firmware, variables: ImportedVariables | None) -> 
     }
     found[UEFI] = variables.content if variables else b""
     return {key: content for key, content in found.items() if content}
-
-
-def with_final_secure_boot(vm: Vm, variables: ImportedVariables | None, what: str) -> Vm:
-    """Follow a guest that has turned Secure Boot on or off since the plan. Raises VmConflictError."""
-    if variables is None:
-        return vm
-    if variables.secure_boot and vm.chipset != "q35":
-        raise VmConflictError(
-            what,
-            why="the guest has turned Secure Boot on since the import began, which needs the chipset q35",
-            remedy="import it again",
-        )
-    return vm.model_copy(update={"secure_boot": variables.secure_boot})
-
-
-def final_losses(
-    planned: Iterable[str], before: ImportedVariables | None, after: ImportedVariables | None
-) -> list[str]:
-    """Return the *planned* losses, with those of the final variables in place of the earlier ones."""
-    if after is None:
-        return [*planned]
-    outdated = before.losses if before else (LOST_STATE[UEFI],)
-    return [*(line for line in planned if line not in outdated), *after.losses]
 
 
 def notes_on_kept(vm: Vm, kept: Collection[str]) -> list[str]:

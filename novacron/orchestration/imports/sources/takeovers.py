@@ -21,7 +21,7 @@ from novacron.orchestration.imports.sources.pool_moves import PoolMoves, as_it_a
 from novacron.orchestration.imports.sources.records import Import
 from novacron.orchestration.imports.sources.registry import SourceRegistry
 from novacron.orchestration.imports.sources.requests import ImportFromSource
-from novacron.orchestration.imports.variables import notes_on_decision, read_imported
+from novacron.orchestration.imports.variables import final_losses, notes_on_decision, read_imported
 from novacron.orchestration.storage.archive_imports import RemoveImport
 from novacron.orchestration.vms.live_copies.imports import ImportCopies
 from novacron.orchestration.vms.live_copies.overlays import create_overlays
@@ -221,9 +221,15 @@ class Takeovers:
                 why="its UEFI variables or its TPM's state can no longer be read",
                 remedy="preview the import with --dry-run, and try again",
             )
-        secure_boot = firmware.with_final_secure_boot(vm, variables, plan.what).secure_boot
+        secure_boot = variables.secure_boot if variables else vm.secure_boot
+        if secure_boot and vm.chipset != "q35":
+            raise VmConflictError(
+                plan.what,
+                why="the guest has turned Secure Boot on since the import began, which needs the chipset q35",
+                remedy="import it again",
+            )
         await firmware.install(self._pools, vm, state)
-        plan.losses = firmware.final_losses(plan.losses, plan.variables, variables)
+        plan.losses = final_losses(plan.losses, plan.variables, variables)
         if secure_boot == vm.secure_boot:
             return vm
         assert plan.original.foreign is not None
