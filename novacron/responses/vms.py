@@ -334,6 +334,10 @@ class Vm(Planned, OtherSettings, VmSummary):
     """With Secure Boot, the names of the certificates in the VM's own db."""
     secure_boot_warning: NotRequired[str]
     """What the VM's Secure Boot keys lack, and what to do; or empty."""
+    config_drive: NotRequired[bool]
+    """Whether the seed is a ConfigDrive on a CD-ROM, for Cloudbase-Init."""
+    password_in_seed: NotRequired[bool]
+    """Whether the seed still offers a Windows guest its password. That ends after the first boot."""
     ejection_warning: NotRequired[str]
     """The vCPUs, DIMMs and PCI devices that the guest has ejected, and how to get them back; or empty."""
     io_threads_warning: NotRequired[str]

@@ -23,7 +23,12 @@ async def device_options(
     drives = [disk for disk in vm.disks if disk.file and disk.kind != "seed"]
     async with mapped(context.pools, [*drives, *registry.state_files(vm)]):
         devices = registry.device_options(vm, context)
-        return devices._replace(options=await volumes.open(devices.options, first_number))
+        options = await volumes.open(devices.options, first_number)
+    for disk in vm.disks:
+        if disk.config_drive and context.secret_seed:
+            node = registry.drive_of(disk).node_name
+            options = volumes.serve_from_memory(options, node, context.secret_seed, first_number)
+    return devices._replace(options=options)
 
 
 @contextlib.asynccontextmanager

@@ -191,6 +191,7 @@ class Hypervisor:
         disks_only: bool = False,
         deadline: Deadline | None = None,
         guard: Guard | None = None,
+        secret_seed: bytes = b"",
     ) -> Guest:
         """Launch QEMU for a VM: running, *paused*, or waiting for an *incoming* migration.
 
@@ -221,6 +222,7 @@ class Hypervisor:
                 disks_only=disks_only,
                 pci_devices=devices,
                 noreserve=ram.needs_noreserve(),
+                secret_seed=secret_seed,
             )
             near = {one.numa_node for one in devices if one.numa_node is not None}
             async with self.scheduling.choosing(vm, qemu, near, disks_only=disks_only) as choice:

@@ -26,6 +26,7 @@ from novacron.vm.versions import (
     SPEC_VERSION,
     SPEED_SPEC_VERSION,
     TRIAL_NICS_SPEC_VERSION,
+    WINDOWS_SPEC_VERSION,
     Since,
     required_version,
 )
@@ -162,6 +163,10 @@ class Disk(Stored):
     build: Annotated[str, Since(REBUILD_SPEC_VERSION, "a rebuilt root disk"), OMITTED_IF_EMPTY] = ""
     """What a rebuild has added to the cloud-init instance id. It belongs to the disk, so that an
     earlier root disk that returns is not provisioned again."""
+    config_drive: Annotated[
+        bool, Since(WINDOWS_SPEC_VERSION, "a ConfigDrive"), OMITTED_IF_EMPTY
+    ] = False
+    """Whether it is a seed for Cloudbase-Init on a CD-ROM, and not for NoCloud on a virtio disk."""
     serial: Annotated[
         str, Since(GUEST_VIEW_SPEC_VERSION, "a disk's own serial number"), OMITTED_IF_EMPTY
     ] = ""
@@ -447,6 +452,17 @@ class Provisioning(Stored):
     ssh_keys: tuple[str, ...]
     user_data: str
     has_seed: bool
+    config_drive: Annotated[
+        bool, Since(WINDOWS_SPEC_VERSION, "a ConfigDrive"), OMITTED_IF_EMPTY
+    ] = False
+
+
+class SeedPassword(Stored):
+    """The password that a Windows guest finds in its seed during its first boot."""
+
+    sealed: str
+    ran_seconds: int = 0
+    """How long the guest has run with it, as last saved."""
 
 
 class Snapshot(Stored):
@@ -645,6 +661,10 @@ class Vm(VmSpec):
     ] = ()
     """The pool and name of each file that a task is creating or deleting while another node may take
     the VM over. Whichever node has the VM afterwards deletes those that the VM does not use."""
+    password: Annotated[
+        SeedPassword | None, Since(WINDOWS_SPEC_VERSION, "a password"), OMITTED_IF_EMPTY
+    ] = None
+    """No part of the spec or the hardware, so that no clone, snapshot, export or backup has it."""
 
     @property
     def is_arriving(self) -> bool:
@@ -682,6 +702,7 @@ class Vm(VmSpec):
             ssh_keys=self.ssh_keys,
             user_data=self.user_data,
             has_seed=any(disk.kind == "seed" for disk in self.disks),
+            config_drive=any(disk.config_drive for disk in self.disks),
         )
 
     def with_provisioning(self, provisioning: Provisioning) -> Self:

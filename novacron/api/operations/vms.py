@@ -61,8 +61,10 @@ NEW_VM_FIELDS = f"""
     name:new pool:pool image:image kernel:image initrd:image iso:image extra_isos:image
     nics.network:network nics.ips nics.mac nics.model nics.anti_spoofing nics.limit_bits_per_second
     nics.trunk bridge disk_bytes disk_bus nic_model firmware chipset os secure_boot tpm ssh_keys
-    user_data start managed_by {_SETTING_FIELDS}"""
-_CHANGED_VM_FIELDS = f"vm:vm name:new-beside eject disk_buses nic_models {_SETTING_FIELDS}"
+    user_data password start managed_by {_SETTING_FIELDS}"""
+_CHANGED_VM_FIELDS = (
+    f"vm:vm name:new-beside eject forget_password disk_buses nic_models {_SETTING_FIELDS}"
+)
 IMPORT_FIELDS = "name:new project:project pool:pool networks:networks cpus memory_bytes"
 # A deadline or a floor takes bandwidth from the migrations of other projects.
 _MIGRATION_FIELDS = (
@@ -152,7 +154,7 @@ class VmOperations(Group):
 
     @operation("vm.rebuild", "POST /vms/{vm}/rebuild")
     @members(
-        "vm:vm image:image kernel:image initrd:image append disk_bytes ssh_keys user_data force timeout"
+        "vm:vm image:image kernel:image initrd:image append disk_bytes ssh_keys user_data password force timeout"
     )
     async def rebuild(self, caller: Caller, request: RebuildVm) -> responses.TaskStarted:
         """Give a VM a new root disk from an image, on which cloud-init runs anew. All else stays.
@@ -230,7 +232,7 @@ class VmOperations(Group):
         )
 
     @operation("vm.clone", "POST /vms/{vm}/clone")
-    @members("vm:vm name:new-beside snapshot start isolated")
+    @members("vm:vm name:new-beside snapshot start isolated password")
     async def clone(self, caller: Caller, request: CloneVm) -> responses.TaskStarted:
         """Clone a VM or one of its snapshots. The task's result has the clone's `id` and `name`."""
         return self._task_response(

@@ -18,6 +18,7 @@ from novacron.cli.client_errors import (
 )
 from novacron.cli.declarative.changes import Call
 from novacron.cli.declarative.relative_names import RelativeNames, is_own
+from novacron.cli.people.prompts import require_confidential
 from novacron.cli.projects import HOST_ACCESS, NO_LIMIT
 from novacron.cli.task_progress import TaskRunner, task_error
 from novacron.parsing.project_names import DEFAULT_PROJECT, full_name, short_name
@@ -89,6 +90,7 @@ class Cluster:
         With *names_new*, the call names something so new that the VM's node may not know it yet.
         """
         client = self._client(in_project=not call.path.startswith("projects"))
+        _check_confidential(client, call)
         method = getattr(client, call.method.lower())
         body = () if call.method == "DELETE" else (call.body,)
         counts = int(not call.path.endswith("/plan"))
@@ -111,6 +113,7 @@ class Cluster:
     def plan(self, call: Call) -> responses.Plan:
         """Return the node's plan of *call*. Raises CannotPlanError, ApiError."""
         client = self._client(in_project=not call.path.startswith("projects"))
+        _check_confidential(client, call)
         plan: responses.Plan = _retry_if_refused(
             partial(client.plan, call.method, call.path, call.body)
         )
@@ -128,6 +131,7 @@ class Cluster:
             size += len(json.dumps(step))
             if steps and size > MAX_STEPS_BYTES:
                 break
+            _check_confidential(self._client(in_project=False), call)
             steps.append(step | {"project": self.project if in_project else None})
         client = self._client(in_project=False)
         found: responses.SequencePlans = _retry_if_refused(
@@ -341,6 +345,11 @@ def _left_no_trace(failed: responses.Task) -> bool:
     is_cut_off = failed["error"] is not None and failed["error"].get("code") == "task.cut_off"
     has_trashed = bool(failed["result"].get("trash"))
     return failed["kind"] in ("vm.create", "vm.start") and not (is_cut_off or has_trashed)
+
+
+def _check_confidential(client: NodeClient, call: Call) -> None:
+    if call.body and "password" in call.body:
+        require_confidential(client)
 
 
 def _retry_if_refused(

@@ -31,7 +31,7 @@ from novacron.orchestration.storage.requests import AddDisk, LimitDisk
 from novacron.parsing.project_names import DEFAULT_PROJECT, full_name
 from novacron.record import Record
 from novacron.units import MIB
-from novacron.vm.cloud_init.seed import check_user_data
+from novacron.vm.cloud_init.windows_user_data import check_any_user_data
 from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.settings import SETTINGS, Declaration
 from novacron.vm.storage.volumes import round_disk_size
@@ -189,8 +189,13 @@ VM: dict[str, Key] = {
         hidden=True,
         about="SSH public keys for cloud-init, or their files.",
     ),
-    **_field(CreateVm, "user_data", one(check_user_data), hidden=True),
+    **_field(CreateVm, "user_data", one(check_any_user_data), hidden=True),
     "user_data_file": Key("user_data_file", as_text, about="A file with the `user_data`."),
+    "password_file": Key(
+        "password_file",
+        as_text,
+        about="A file with the password for a Windows image. It is read only to create or rebuild the VM.",
+    ),
     "rebuild": Key(
         "rebuild",
         partial(read_typed, bool),

@@ -13,6 +13,7 @@ from novacron.cli.declarative.site import Site
 from novacron.cli.declarative.vm_changes import compare_vm, restart_hint
 from novacron.cli.declarative.vm_creation import (
     create_request,
+    declared_password,
     referenced_vms,
     why_unplaced,
     without_vms,
@@ -127,6 +128,7 @@ class Rollout:
 
     def _create(self, name: str, wanted: View) -> responses.NewVmResult:
         request, node = create_request(name, wanted) | self._site.mark, wanted.get("node")
+        request |= declared_password(wanted)
         if not node and wanted["state"] == "running" and self._cluster.has_several_nodes:
             # A stopped VM would be placed as if it needed no memory.
             placement: responses.Placement = self._cluster.send(

@@ -255,6 +255,8 @@ class _Reader:
                 if "user_data" in vm:
                     raise ValueError("give either user_data or user_data_file")
                 vm["user_data"] = read_user_data(self._path(vm.pop("user_data_file")))
+        if "password_file" in vm:
+            vm["password_file"] = self._path(vm["password_file"])
         return vm
 
     def _nic(self, node: Node) -> Entry:

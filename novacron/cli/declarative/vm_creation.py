@@ -1,9 +1,10 @@
-"""The request that creates a declared VM, and the other VMs that it refers to. Pure."""
+"""The request that creates a declared VM, and the other VMs that it refers to."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from itertools import takewhile
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from novacron.cli.declarative.cluster import View
@@ -12,6 +13,7 @@ from novacron.cli.declarative.values import limits_ports, peer_name
 from novacron.cli.declarative.vm_state import ROOT_DISK
 from novacron.cli.sizes import parse_disk_size
 from novacron.cli.vm.create import DEFAULT_ISO_DISK_SIZE
+from novacron.cli.vm.password import read_password_file
 from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.vms.device_models import check_boot_disk
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
@@ -40,6 +42,12 @@ def create_request(name: str, wanted: View) -> dict[str, Any]:
     if (nics := wanted.get("nics")) and "bridge" in nics[0]:
         body |= {"bridge": nics[0]["bridge"], "nics": nics[1:]}
     return body | {"name": name, "start": False}
+
+
+def declared_password(wanted: View) -> dict[str, str]:
+    """Return the ``password`` of a request that sets the guest up. Reads its file, as late as that."""
+    path = wanted.get("password_file")
+    return {"password": read_password_file(Path(path))} if path else {}
 
 
 def check_hardware(body: View) -> None:

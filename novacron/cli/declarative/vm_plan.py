@@ -19,6 +19,7 @@ from novacron.cli.declarative.site import Entry, Site
 from novacron.cli.declarative.vm_changes import IMAGE_KINDS, compare_vm
 from novacron.cli.declarative.vm_creation import (
     create_request,
+    declared_password,
     in_creation_order,
     referenced_vms,
     why_unplaced,
@@ -92,6 +93,8 @@ class _Planner:
         if len(self._site.problems) == before:
             absent = self._site.vms.keys() - self._cluster.vms.keys()
             change.creation = create_request(wanted.name, without_vms(wanted, absent))
+            with self._site.checking(wanted.line_of("password_file")):
+                change.creation |= declared_password(wanted)
             if "where" in wanted and not self._cluster.project_differs:
                 self._check_labels(wanted, change.creation)
         hidden = {key.name for key in keys.VM.values() if key.hidden}

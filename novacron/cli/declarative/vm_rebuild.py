@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from novacron.cli.declarative.changes import Change, Comparison
 from novacron.cli.declarative.cluster import View
+from novacron.cli.declarative.vm_creation import declared_password
 from novacron.cli.declarative.vm_state import ROOT_DISK
 
 REBUILT_FIELDS: Final = ("image", "kernel", "initrd", "ssh_keys", "user_data")
@@ -18,7 +19,8 @@ def take_rebuild(
 
     *declared* names the images as the file does, so that one from the catalog is downloaded.
     """
-    settings.differing.pop("rebuild", None)
+    for unstored in ("rebuild", "password_file"):
+        settings.differing.pop(unstored, None)
     if not declared.get("rebuild") or settings.differing.keys().isdisjoint(REBUILT_FIELDS):
         return {}
     if current["protect"]:
@@ -32,4 +34,4 @@ def take_rebuild(
         body["disk_bytes"] = size_bytes
     change.differences.append("rebuild, with a new root disk")
     change.deletions.append(f"the root disk of {change.name}")
-    return body | {"force": True}
+    return body | declared_password(declared) | {"force": True}

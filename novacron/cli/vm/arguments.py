@@ -221,10 +221,10 @@ def read_keys(text: str) -> list[str]:
 
 def read_user_data(text: str) -> str:
     """Read and validate the cloud-init user data in the file *text*. Raises ArgumentError."""
-    from novacron.vm.cloud_init.seed import check_user_data
+    from novacron.vm.cloud_init.windows_user_data import check_any_user_data
 
     content = read_file(Path(text).expanduser(), "the user data")
-    return _with_source(text, lambda: check_user_data(content))
+    return _with_source(text, lambda: check_any_user_data(content, text))
 
 
 def _with_source(place: str, read: Callable[[], T]) -> T:

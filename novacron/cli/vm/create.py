@@ -37,6 +37,7 @@ from novacron.cli.vm.nic_options import (
     network_option,
     take_abbreviated_rate,
 )
+from novacron.cli.vm.password import PASSWORD_FILE, given_password
 from novacron.cli.vm.placement import show_placement
 from novacron.cli.vm.setting_options import given_settings, setting_options
 from novacron.units import MIB
@@ -108,6 +109,7 @@ def create_vm(args: argparse.Namespace) -> int:
         "start": not args.no_start,
     }
     with TaskRunner(args) as runner:
+        body |= given_password(args, runner.client)
         if nics and "network" not in nics[0]:
             nics[0]["network"] = default_network(runner.client, args.name, nics[0])
         missing: list[str] = []
@@ -197,6 +199,7 @@ def _count_nodes(runner: TaskRunner) -> int:
 def clone_vm(args: argparse.Namespace) -> int:
     body = drop_unset({"name": args.new, "snapshot": args.snapshot, "start": args.start})
     with TaskRunner(args) as runner:
+        body |= given_password(args, runner.client)
         return runner.run(
             [lambda client: client.post(f"vms/{quote_segment(args.name)}/clone", body)],
             partial(_format_created, runner),
@@ -211,6 +214,8 @@ def _changed_settings(args: argparse.Namespace) -> dict[str, Any]:
         body["nic_models"] = dict(args.nic_model)
     if args.eject:
         body["eject"] = True
+    if args.forget_password:
+        body["forget_password"] = True
     if not body:
         raise ArgumentError(
             f"cannot change {args.name}",
@@ -260,6 +265,7 @@ COMMANDS = [
             "novacron vm create db --image debian-12 --network backend --ip 10.20.0.5": "on a guest network",
             "novacron vm create box --iso debian-12-netinst.iso --disk 20G": "from an ISO",
             "novacron vm create desk --os windows --iso win11.iso --iso virtio-win.iso": "",
+            "novacron vm create dc --os windows --image server-2025 --password-file - --user-data setup.ps1": "from an image with Cloudbase-Init",
             "novacron vm create small --kernel vmlinuz --initrd initrd.img --append 'console=ttyS0'": "boot a kernel",
             "novacron vm create db --image debian-12 --after web --ready tcp:5432": "start after web",
             "novacron vm create db-2 --image debian-12 --away-from db": "on a different node from db",
@@ -316,7 +322,10 @@ COMMANDS = [
                 action="append",
                 default=[],
             ),
-            option("--user-data FILE", "user data for cloud-init"),
+            option(
+                "--user-data FILE", "user data for cloud-init; for Windows also a .ps1 or .cmd file"
+            ),
+            PASSWORD_FILE,
         ),
         section(
             "placement",
@@ -337,6 +346,7 @@ COMMANDS = [
         argument("NEW", "name of the clone", type=parse_full_name),
         option("--snapshot SNAPSHOT", "clone this snapshot, not the current state"),
         flag("--start", "start the clone"),
+        PASSWORD_FILE,
         TASK,
     ),
     Command(
@@ -365,6 +375,7 @@ COMMANDS = [
             newer=True,
         ),
         flag("--eject", "eject all ISOs and remove their drives"),
+        flag("--forget-password", "remove the password from a Windows VM's seed now", newer=True),
         section("placement, from the next migration", setting_options("placement")),
         _POLICY,
         QUIET,

@@ -24,6 +24,7 @@ from novacron.cli.vm.arguments import (
     read_keys,
     read_user_data,
 )
+from novacron.cli.vm.password import PASSWORD_FILE, given_password
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -34,6 +35,7 @@ _NONE = "none"
 def rebuild_vm(args: argparse.Namespace) -> int:
     path, body = f"vms/{quote_segment(args.name)}/rebuild", _request(args)
     with TaskRunner(args) as runner:
+        body |= given_password(args, runner.client)
         missing = _add_boot_images(runner, args, body)
         runner.progress.close()
         if missing:
@@ -120,6 +122,7 @@ COMMANDS = [
                 action="append",
             ),
             option("--user-data FILE", "user data for cloud-init, or none (default: unchanged)"),
+            PASSWORD_FILE,
         ),
         flag("--force", "shut a running VM down, and start it again"),
         option(

@@ -200,6 +200,8 @@ def display_fields(vm: Mapping[str, object]) -> dict[str, Any]:
     for name, value in vm.items():
         if value in (None, "", [], {}) and name not in ("pid", "addresses"):
             continue
+        if name in ("config_drive", "password_in_seed") and not vm.get("config_drive"):
+            continue
         if (name, value) == ("project", DEFAULT_PROJECT):
             continue
         if name == "uuid":  # The same as guest_uuid, which takes its label.

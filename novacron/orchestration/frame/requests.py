@@ -80,6 +80,17 @@ ManagedBy = Annotated[
     ),
     OMITTED_IF_EMPTY,
 ]
+Password = Annotated[
+    str | None,
+    Field(
+        max_length=1024,
+        repr=False,
+        description="For a Windows image: the password that Cloudbase-Init gives its user. It is stored encrypted until the first boot is over, and never shown.",
+        json_schema_extra={"format": "password", "writeOnly": True},
+    ),
+    OMITTED_IF_EMPTY,
+]
+"""No task or record may store a request that still has one."""
 
 
 class Request(BaseModel):
@@ -225,8 +236,11 @@ class CreateVm(NewHardware, _NewSettings):
         (), max_length=64, description="SSH public keys that cloud-init installs in the guest."
     )
     user_data: str = Field(
-        "", max_length=512 * 1024, description="User data for cloud-init, passed unchanged."
+        "",
+        max_length=512 * 1024,
+        description="User data for cloud-init, or for Cloudbase-Init under Windows, such as a script that begins with #ps1_sysnative.",
     )
+    password: Password = None
     publish: tuple[PublishedPort, ...] = Field(
         (), max_length=64, description="Guest ports to forward from the host."
     )
@@ -274,6 +288,9 @@ class EditVm(ChangedHardware, _ChangedSettings):
         None, max_length=64, description="Guest ports to forward from the host; replaces the list."
     )
     eject: bool = Field(False, description="Eject all ISOs and remove their drives.")
+    forget_password: Annotated[bool, OMITTED_IF_EMPTY] = Field(
+        False, description="Remove the password from the seed of a Windows VM at once."
+    )
     host_loopback: bool | None = Field(
         None, description="Whether a guest on the user network reaches the host's loopback."
     )

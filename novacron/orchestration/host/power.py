@@ -26,6 +26,7 @@ from novacron.orchestration.host.owed_starts import OwedStarts
 from novacron.orchestration.host.ports import check_forwarding, check_ports
 from novacron.orchestration.host.run_state import Phase, RunState
 from novacron.orchestration.host.run_table import RunTable
+from novacron.orchestration.host.seed_passwords import SeedPasswords
 from novacron.orchestration.host.shutdown_hold import HOLD_REASON, ShutdownHold
 from novacron.orchestration.host.state_saver import StateSaver
 from novacron.orchestration.host.supervision import Supervision
@@ -75,6 +76,7 @@ class VmPower:
     ) -> None:
         self.owed_starts = owed_starts
         self.fence = Fence(context.hooks)
+        self.passwords = SeedPasswords(context.cluster)
         self._live_restores = context.hooks.live_restores
         self._check_primary_site = context.hooks.check_primary_site
         self.live_imports = context.hooks.live_imports
@@ -351,11 +353,14 @@ class VmPower:
         paused: bool = True,
         disks_only: bool = False,
     ) -> Guest:
+        seed = b"" if disks_only else await self.passwords.seed_for_launch(vm, incoming=incoming)
         await self.claims.end_view(vm.id, "a start")
         deadline = await self.fence.deadline_at_launch(vm, saved, self._inventory)
         mode = {"incoming": incoming, "paused": paused, "disks_only": disks_only}
         images, guard = self._inventory.images, guard_of(self._pools, vm)
-        return await self._hypervisor.start(vm, images, deadline=deadline, guard=guard, **mode)
+        return await self._hypervisor.start(
+            vm, images, deadline=deadline, guard=guard, secret_seed=seed, **mode
+        )
 
     async def _wait_for_qemu_start(self, vm: Vm, guest: Guest) -> None:
         await disk_setup.finish_start(self._hypervisor, guest, vm)

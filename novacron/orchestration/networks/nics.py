@@ -465,6 +465,8 @@ def _cloud_init_warning(before: Vm, *, running: bool) -> str:
     """Return when the guest will configure a NIC that was added to the VM *before*."""
     if before.kernel or all(disk.kind != "seed" for disk in before.disks):
         return ""
+    if before.provisioning().config_drive:
+        return "Cloudbase-Init configures NICs only at the first boot; after it, set a static address in Windows"
     if network_config(before) is None:
         # cloud-init decides whether to configure NICs by the user data of the previous boot.
         return (

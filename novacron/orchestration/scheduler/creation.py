@@ -28,6 +28,7 @@ from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedR
 from novacron.orchestration.scheduler.service import Ranking, Scheduler
 from novacron.orchestration.storage.images.fetcher import ImageFetcher, Source, with_references
 from novacron.orchestration.vms.provisioner import CreatePlan, VmProvisioner
+from novacron.orchestration.vms.windows_setup import check_seed_serves
 from novacron.placement.hosts import Host as Candidate
 from novacron.security.access.resources import is_member
 from novacron.tasks.children import run_child
@@ -42,7 +43,7 @@ from novacron.vm.errors import (
     VmUnresponsiveError,
 )
 from novacron.vm.settings import FREEZE_SETTINGS, SETTINGS
-from novacron.vm.spec import Vm
+from novacron.vm.spec import SeedPassword, Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.images.names import is_catalog_name
 
@@ -91,6 +92,8 @@ class FetchAndCreate(CostlyTask):
     wanted: CreateVm
     sources: tuple[tuple[_SourceNode, _SourceImage], ...]
     by_member: Annotated[bool, OMITTED_IF_EMPTY] = False
+    password: Annotated[SeedPassword | None, OMITTED_IF_EMPTY] = None
+    """In place of the request's."""
 
     def cost(self, host: Host) -> str:
         if not allocation.is_thick(host.pools, pool := self.wanted.pool):
@@ -280,22 +283,32 @@ class VmCreation:
     ) -> responses.TaskStarted:
         by_member = is_member(principal.resources)
         plan = await self._planner.plan(request, by_member=by_member)
+        password = await self._host.power.passwords.seal(request.password)
         if isinstance(plan, FetchPlan):
-            return task_started(self._host, await self._enqueue_fetch(plan, caller, by_member))
-        return task_started(self._host, await self._submit(plan, caller))
+            task = await self._enqueue_fetch(plan, password, caller, by_member)
+            return task_started(self._host, task)
+        return task_started(self._host, await self._submit(plan, password, caller))
 
-    async def _submit(self, plan: CreatePlan, caller: str) -> Task:
+    async def _submit(self, plan: CreatePlan, password: SeedPassword | None, caller: str) -> Task:
+        if password is not None:
+            check_seed_serves(f"cannot create {plan.vm.name}", plan.vm, has_password=True)
+            plan = plan._replace(vm=plan.vm.model_copy(update={"password": password}))
         admitted = await self._provisioner.admit(plan)
         await self._fetcher.register(plan.shared_images)
         return await self._provisioner.create(admitted, caller)
 
-    async def _enqueue_fetch(self, plan: FetchPlan, caller: str, by_member: bool) -> Task:
+    async def _enqueue_fetch(
+        self, plan: FetchPlan, password: SeedPassword | None, caller: str, by_member: bool
+    ) -> Task:
         await self._fetcher.register(plan.shared_images)
         sources = tuple(
             (_SourceNode(**source.node._asdict()), _SourceImage(**source.image._asdict()))
             for source in plan.sources
         )
-        arguments = FetchAndCreate(wanted=plan.request, sources=sources, by_member=by_member)
+        wanted = plan.request.model_copy(update={"password": None})
+        arguments = FetchAndCreate(
+            wanted=wanted, sources=sources, by_member=by_member, password=password
+        )
         return await self._tasks.enqueue(arguments, plan.request.name, caller=caller)
 
     async def _fetch_images_and_create_vm(
@@ -319,7 +332,7 @@ class VmCreation:
             by_member=arguments.by_member,
             id=future_vm_id(context.task.id),
         )
-        done = await run_child(self._tasks, await self._submit(plan, caller))
+        done = await run_child(self._tasks, await self._submit(plan, arguments.password, caller))
         check_done(done)
         await context.commit(result=done.result)
 

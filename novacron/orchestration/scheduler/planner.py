@@ -19,6 +19,11 @@ from novacron.orchestration.vms.device_models import check_boot_disk, with_check
 from novacron.orchestration.vms.freezing import with_freeze_defaults
 from novacron.orchestration.vms.io_defaults import with_io_defaults
 from novacron.orchestration.vms.provisioner import CreatePlan
+from novacron.orchestration.vms.windows_setup import (
+    check_seed_serves,
+    check_takes_password,
+    with_config_drive,
+)
 from novacron.placement.default_cpu import NewCpu
 from novacron.record import Record
 from novacron.units import MIB
@@ -26,7 +31,7 @@ from novacron.vm.devices.nic import check_queues_apply
 from novacron.vm.settings import FREEZE_SETTINGS
 from novacron.vm.spec import Image
 from novacron.vm.storage.images.names import is_catalog_name, stored_name
-from novacron.vm.versions import IDENTITY_SPEC_VERSION, SPEED_SPEC_VERSION
+from novacron.vm.versions import IDENTITY_SPEC_VERSION, SPEED_SPEC_VERSION, WINDOWS_SPEC_VERSION
 
 
 class FetchPlan(Record):
@@ -59,6 +64,7 @@ class CreatePlanner:
         self, request: ResolvedRequest, *, by_member: bool, replaced: Replaced | None = None
     ) -> CreatePlan | FetchPlan:
         """Return the complete plan, or what must be fetched before :meth:`complete` can make it."""
+        _check_password(request)
         located, id = await self._fetcher.locate(request), replaced.vm.id if replaced else ""
         request = with_references(request, located.references)
         if not located.sources and not is_catalog_name(request.image):
@@ -79,6 +85,7 @@ class CreatePlanner:
             if isinstance(plan, CreatePlan):
                 return plan
         else:
+            _check_password(request)
             await self.check_outline(request, 0, replaced)
         # The cluster's record of an image that has yet to be fetched names no pool.
         images = {
@@ -156,6 +163,11 @@ class CreatePlanner:
         await projects.check(vm, f"cannot create {vm.name}", replaced=replaced)
 
 
+def _check_password(request: CreateVm) -> None:
+    what = f"cannot create {request.name}"
+    check_takes_password(what, request.password, request.os, has_image=bool(request.image))
+
+
 async def plan_vm(
     host: Host,
     reservations: Reservations,
@@ -184,6 +196,9 @@ async def plan_vm(
         vm = vm.model_copy(update={"after": request.after})
     if cpu is not None:
         vm = vm.model_copy(update={"cpu_flags": cpu.cpu_flags, "paravirtual": cpu.paravirtual})
+    if vm.os == "windows" and await host.admission.releases.all_support(WINDOWS_SPEC_VERSION):
+        vm = with_config_drive(vm)
+    check_seed_serves(f"cannot create {vm.name}", vm, has_password=bool(request.password))
     vm = await host.admission.projects.without_implied_nic(vm, request)
     vm = with_checked_boot_order(await reservations.plan(vm, request))
     if by_member:

@@ -29,6 +29,7 @@ from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_clone
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.provisioner import UndoCreate
 from novacron.orchestration.vms.views import summary
+from novacron.orchestration.vms.windows_setup import check_clone_takes_password, notes_on_windows
 from novacron.parsing.project_names import name_beside
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.traits import Holding, Resource, Traits
@@ -36,7 +37,7 @@ from novacron.units import VmId
 from novacron.vm.devices import registry, state_files
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.settings import FREEZE_SETTINGS, SETTINGS
-from novacron.vm.spec import Disk, Nic, Snapshot, Vm, VmSpec
+from novacron.vm.spec import Disk, Nic, SeedPassword, Snapshot, Vm, VmSpec
 from novacron.vm.storage import allocation
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.volumes import Volume
@@ -71,6 +72,7 @@ class CreateClone(CostlyTask):
     snapshot: bool
     snapshot_id: str | None = None
     isolated: Annotated[bool, OMITTED_IF_EMPTY] = False
+    password: Annotated[SeedPassword | None, OMITTED_IF_EMPTY] = None
     sources: dict[str, tuple[str, str | None]] = Field(default_factory=dict)
     """Stored by earlier releases instead of the snapshot's id: pairs of disk id and volume."""
 
@@ -108,6 +110,7 @@ class Clones:
         name = name_beside(original.name, request.name)
         source = vm_at_snapshot(original, snapshot) if snapshot else original
         clone = clone_record(_isolated(source) if request.isolated else source, name)
+        check_clone_takes_password(f"cannot clone {original.name}", clone, request.password)
         await self._admission.projects.check_images(
             clone, original, f"cannot clone {original.name}"
         )
@@ -121,6 +124,7 @@ class Clones:
             snapshot=snapshot is not None,
             snapshot_id=snapshot.id if snapshot else None,
             isolated=request.isolated,
+            password=await self._power.passwords.seal(request.password),
         )
         holds = [clone.id, original.id]
         return await self._tasks.enqueue(arguments, clone.name, caller=caller, holds=holds)
@@ -136,6 +140,7 @@ class Clones:
             source = vm_at_snapshot(source, snapshot)
         template = _isolated(source) if arguments.isolated else source
         clone = clone_record(template, arguments.machine.name, arguments.machine.id)
+        clone = clone.model_copy(update={"password": arguments.password})
         await self._admission.projects.check_images(clone, source, f"cannot clone {source.name}")
         await self._admission.admit(clone, Purpose.CLONE, runs=arguments.start)
         if guest is not None:
@@ -168,7 +173,8 @@ class Clones:
         clone = self._inventory.get(clone.id)
         shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
         taken = (one.note_on_taken_name() for one in self._hooks.site_vms_named(clone.name))
-        warning = as_warning([*captured.notes, *notes_on_clone(template, clone), *taken])
+        notes = [*notes_on_clone(template, clone), *notes_on_windows(clone, is_clone=True)]
+        warning = as_warning([*captured.notes, *notes, *taken])
         result: responses.NewVmResult = {"vm": shown, "frozen": captured.frozen}
         await task.commit(result=result | warning)
 

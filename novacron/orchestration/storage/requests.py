@@ -10,6 +10,7 @@ from novacron.orchestration.frame.requests import (
     ManagedBy,
     Name,
     OfVm,
+    Password,
     Reference,
     Request,
 )
@@ -39,6 +40,7 @@ class CloneVm(OfVm):
         False,
         description="Leave out the NICs and PCI devices, and the policies: autostart, restarts, fail-over, replica, placement and tags.",
     )
+    password: Password = None
 
 
 class ChangeFirmware(OfVm):

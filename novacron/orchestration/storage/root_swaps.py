@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import contextlib
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import trio
 
-from novacron.files.stored import Stored, new_id
+from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
 from novacron.orchestration.host import Host, device_limits
 from novacron.orchestration.host.admission import Purpose, validate_spec
 from novacron.orchestration.host.failover_checks import notes_on_protection
@@ -39,7 +39,7 @@ from novacron.vm.devices import state_files
 from novacron.vm.devices.firmware import VARIABLES_NAME, firmware_of, new_variables, variables_file
 from novacron.vm.devices.seed import cloud_init_seed_disk
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
-from novacron.vm.spec import Disk, Image, Provisioning, Snapshot, Vm
+from novacron.vm.spec import Disk, Image, Provisioning, SeedPassword, Snapshot, Vm
 from novacron.vm.storage.drivers import driver_for
 
 if TYPE_CHECKING:
@@ -58,6 +58,8 @@ class System(Stored):
     initrd: str | None
     append: str
     provisioning: Provisioning
+    password: SeedPassword | None = None
+    """For its first boot. The trash keeps none."""
 
 
 class UndoRootSwap(UndoStep):
@@ -71,6 +73,8 @@ class UndoRootSwap(UndoStep):
     """The disk that takes its place."""
     consumed: Snapshot | None
     """The trash entry that *root* comes from; None if it is new."""
+    password: Annotated[SeedPassword | None, OMITTED_IF_EMPTY] = None
+    """What the present root disk has yet to read from the seed."""
 
 
 class RootSwaps:
@@ -151,7 +155,12 @@ class RootSwaps:
         await self.check(vm, system, consumed)
         entry, is_to_run = self._entry(vm, new_id()), self._is_to_run(vm)
         undo = UndoRootSwap(
-            id=vm.id, entry=entry.id, former_id=root_of(vm).id, root=system.root, consumed=consumed
+            id=vm.id,
+            entry=entry.id,
+            former_id=root_of(vm).id,
+            root=system.root,
+            consumed=consumed,
+            password=vm.password,
         )
         async with self._admission.claiming(_swapped(vm, system, entry, consumed), Purpose.EDIT):
             await context.record_undo(undo)
@@ -233,7 +242,7 @@ class RootSwaps:
             copy = state_files.snapshot_copies(vm, entry.id)[VARIABLES_NAME]
             await home.write_file(copy, await state_files.read(self._pools, variables_file(vm)))
             entry = entry.model_copy(update={"state_files": {VARIABLES_NAME: copy}})
-        await renew_seed(self._pools, _with_system(vm, system))
+        await renew_seed(self._pools, with_system(vm, system))
 
         def swap(now: Vm) -> Vm:
             check_unprotected(now, f"replace the root disk of {now.name}")
@@ -279,7 +288,7 @@ class RootSwaps:
 
         def revert(now: Vm) -> Vm:
             former = _swapped(now, _system_of(entry), kept, entry.snapshot)
-            return former.with_new_generation_id()
+            return former.model_copy(update={"password": undo.password}).with_new_generation_id()
 
         return await self._inventory.modify(vm.id, revert, is_rollback=True)
 
@@ -337,18 +346,18 @@ def _returning_system(entry: TrashEntry) -> System:
     return system.model_copy(update={"root": root})
 
 
-def _with_system(vm: Vm, system: System) -> Vm:
+def with_system(vm: Vm, system: System) -> Vm:
     old, provisioning = root_of(vm), system.provisioning
     disks = [system.root if disk.id == old.id else disk for disk in vm.disks]
-    if not provisioning.has_seed:
+    if not provisioning.has_seed or provisioning.config_drive != vm.provisioning().config_drive:
         disks = [disk for disk in disks if disk.kind != "seed"]
-    elif not _seeds(vm):
-        disks.append(cloud_init_seed_disk(vm.id, vm.pool))
+    if provisioning.has_seed and all(disk.kind != "seed" for disk in disks):
+        disks.append(cloud_init_seed_disk(vm.id, vm.pool, config_drive=provisioning.config_drive))
     boot = {"kernel": system.kernel, "initrd": system.initrd, "append": system.append}
-    changes = {**boot, "disks": tuple(disks), "restart_needed": False}
+    changes = {**boot, "disks": tuple(disks), "restart_needed": False, "password": system.password}
     return vm.with_provisioning(provisioning).model_copy(update=changes)
 
 
 def _swapped(vm: Vm, system: System, entry: Snapshot | None, consumed: Snapshot | None) -> Vm:
     vm = without_snapshot(vm, consumed.id) if consumed else vm
-    return with_snapshot_added(_with_system(vm, system), entry)
+    return with_snapshot_added(with_system(vm, system), entry)

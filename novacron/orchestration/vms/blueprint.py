@@ -16,9 +16,10 @@ from novacron.orchestration.vms.device_models import (
     with_device_models,
 )
 from novacron.orchestration.vms.io_defaults import with_chosen_rings
+from novacron.orchestration.vms.windows_setup import user_data_for
 from novacron.parsing.text import format_count, format_size
 from novacron.units import MIB
-from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
+from novacron.vm.cloud_init.seed import read_ssh_key
 from novacron.vm.devices.cdrom import cdrom_disk
 from novacron.vm.devices.nic import check_queues_apply
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
@@ -92,7 +93,7 @@ def build_vm(
         nics=(_build_first_nic(request),),
         image=(image or iso or kernel).name if image or iso or kernel else None,  # type: ignore[union-attr]
         ssh_keys=tuple(key for text in request.ssh_keys for key in read_ssh_key(text)),
-        user_data=check_user_data(request.user_data) if request.user_data else "",
+        user_data=user_data_for(request.os, request.user_data),
     )
     _check_maxima(vm, settings)
     vm = with_chosen_rings(vm)
@@ -141,6 +142,8 @@ def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
         )
     if request.eject:
         changes["disks"] = tuple(disk for disk in vm.disks if disk not in cdrom_drives(vm))
+    if request.forget_password:
+        changes["password"] = None
     # A name given in this request refers to the VM that currently has it.
     named = {name for key in ("after", "near", "away_from") for name in changes.get(key, ())}
     changes["related_ids"] = {name: id for name, id in vm.related_ids.items() if name not in named}

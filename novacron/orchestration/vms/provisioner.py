@@ -25,6 +25,7 @@ from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
 from novacron.orchestration.vms.trash.entries import DELETED, trash_entries_of_vm
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_vm
 from novacron.orchestration.vms.views import summary
+from novacron.orchestration.vms.windows_setup import notes_on_windows
 from novacron.record import Record
 from novacron.system import presence
 from novacron.tasks.queue import Task, TaskContext
@@ -213,6 +214,7 @@ class VmProvisioner:
         vm = self._inventory.get(vm.id).model_copy(update=wanted)
         shown = summary(vm, self._power, "", self._hypervisor.accelerator_name)
         notes = [*notes_on_user_data(vm), *await notes_on_secure_boot(self._pools, vm)]
+        notes += notes_on_windows(vm)
         if not vm.nics:
             notes.append("the VM has no NIC, because its project has no network")
         if arguments.note:

@@ -21,6 +21,7 @@ from novacron.orchestration.vms.cpu_model import CpuWarnings, checked_cpu_model
 from novacron.orchestration.vms.device_models import check_same_models
 from novacron.orchestration.vms.ejections import VmEjections
 from novacron.orchestration.vms.growth import VmGrowth
+from novacron.orchestration.vms.password_expiry import PasswordExpiry
 from novacron.orchestration.vms.power_commands import VmPowerCommands
 from novacron.orchestration.vms.protection import check_no_import_writes, check_unprotected
 from novacron.orchestration.vms.provisioner import VmProvisioner
@@ -44,6 +45,7 @@ from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import hot_plug
 from novacron.vm.live.disk_threads import describe_missing_threads
+from novacron.vm.live.seed_change import insert_stored_seed
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.drivers import driver_for
@@ -74,6 +76,7 @@ class VmService:
         self.growth = VmGrowth(host, self._fence)
         self.ejections = VmEjections(host)
         self.scheduling = CpuScheduling(host)
+        self.password_expiry = PasswordExpiry(host)
         self._inventory = host.inventory
         self._pools = host.pools
         self._hypervisor = host.hypervisor
@@ -266,6 +269,7 @@ class VmService:
                         remedy="eject it with POST /vms/VM/cdroms/DRIVE, which takes If-Match",
                     )
                 await guest.wait_connected(START_TIMEOUT_SECONDS)
+            running = self._power.state(id).running_guest
             with contextlib.suppress(_ConcurrentEditError):
                 async with (
                     self._admission.claiming(after, Purpose.EDIT),
@@ -276,6 +280,10 @@ class VmService:
                         # Last, since it cannot be undone: the name, quota and ports are reserved.
                         apply(self._inventory.get(id))
                         await hot_plug.eject(self._hypervisor, guest, before)
+                    if running is not None and before.password and not after.password:
+                        apply(self._inventory.get(id))
+                        await running.wait_connected(START_TIMEOUT_SECONDS)
+                        await insert_stored_seed(self._pools, running, before)
                     await self._inventory.modify(id, apply)
                 break
         saved = self._inventory.get(id)

@@ -138,6 +138,8 @@ def details(
         "guest_uuid": vm.uuid or vm.id,
         "generation_id": vm.generation_id if vm.vmgenid else None,
         "machine_type": vm.machine_type,
+        "config_drive": vm.provisioning().config_drive,
+        "password_in_seed": vm.password is not None,
         "cpu_flags": flags_of(vm),
         "paravirtual": vm.paravirtual,
         "kernel": vm.kernel,

@@ -134,6 +134,7 @@ class VmServices(FeatureServices):
             self.overlays.controller,
             self.vms.growth.controller,
             self.vms.ejections.controller,
+            self.vms.password_expiry.controller,
             self.vms.scheduling.controller,
             self._task_ends,
             Loop("probe QEMU", self._probe_qemu),

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from novacron.vm.cloud_init.user_data import content_type_of, load_yaml
+from novacron.vm.cloud_init.windows_user_data import notes_on_windows_user_data
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Vm
 
@@ -20,6 +21,8 @@ MAX_PARTS = 100
 
 def notes_on_user_data(vm: Vm) -> list[str]:
     """Describe how the VM's user data defeats its SSH keys or the installation of the agent."""
+    if vm.os == "windows":
+        return notes_on_windows_user_data(vm.user_data)
     config = _effective_config(vm.user_data)
     if config is None:
         note = (

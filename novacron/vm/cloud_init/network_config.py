@@ -31,14 +31,14 @@ def _interface(nic: Nic, metric: int) -> dict[str, Any]:
     }
     if nic.mtu:
         found["mtu"] = nic.mtu
-    for protocol in _dhcp_protocols(nic):
+    for protocol in dhcp_protocols(nic):
         # Without use-domains, systemd-networkd ignores the domain in which guests find each other.
         overrides = {"route-metric": metric, "use-domains": True}
         found |= {protocol: True, f"{protocol}-overrides": overrides}
     return found | (_static(nic.static, metric) if nic.static else {})
 
 
-def _dhcp_protocols(nic: Nic) -> list[str]:
+def dhcp_protocols(nic: Nic) -> list[str]:
     if nic.kind == "private":
         return [name for name, address in (("dhcp4", nic.ipv4), ("dhcp6", nic.ipv6)) if address]
     static = nic.static.addresses if nic.static else ()

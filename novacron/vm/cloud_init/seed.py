@@ -1,7 +1,8 @@
 """The cloud-init seed: a guest's host name, SSH keys and user data.
 
 The seed is a small disk labelled ``cidata`` (the NoCloud data source). The operator's user data is
-passed on unchanged; ours follows in MIME parts that append to its lists.
+passed on unchanged; ours follows in MIME parts that append to its lists. A Windows guest gets
+:mod:`novacron.vm.cloud_init.config_drive` instead.
 """
 
 from __future__ import annotations
@@ -18,20 +19,23 @@ import trio
 
 from novacron.files.hung_mounts import run_or_abandon
 from novacron.parsing.project_names import short_name
+from novacron.vm.cloud_init import config_drive
 from novacron.vm.cloud_init.conflicts import repaired_keys
 from novacron.vm.cloud_init.guest_scripts import INSTALL_AGENT_SCRIPT, RENEW_MACHINE_ID_SCRIPT
-from novacron.vm.cloud_init.iso9660 import build_iso
+from novacron.vm.cloud_init.iso9660 import build_iso, volume_label
 from novacron.vm.cloud_init.network_config import network_config
 from novacron.vm.cloud_init.ssh_keys import read_ssh_key
-from novacron.vm.cloud_init.user_data import check_user_data, content_type_of
+from novacron.vm.cloud_init.user_data import check_user_data, content_type_of, windows_header_of
+from novacron.vm.cloud_init.windows_user_data import for_cloudbase_init
 from novacron.vm.errors import VmInvalidError
-from novacron.vm.spec import Vm
+from novacron.vm.spec import Hardware, Vm
 from novacron.vm.storage.files import creating
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.volumes import directory_of
 
 __all__ = [
     "check_user_data",
+    "has_config_drive",
     "overwrite_open_seed",
     "read_ssh_key",
     "refresh_seed",
@@ -55,8 +59,14 @@ def _seed_instance_id(vm: Vm) -> str:
     return f"{instance_id(vm)}-{root.build}" if root and root.build else instance_id(vm)
 
 
-def seed_files(vm: Vm) -> dict[str, bytes]:
-    """Return the content of the VM's cloud-init seed files, by name. Pure."""
+def has_config_drive(hardware: Hardware) -> bool:
+    return any(disk.config_drive for disk in hardware.disks)
+
+
+def seed_files(vm: Vm, password: str = "") -> dict[str, bytes]:
+    """Return the content of the VM's seed files, by path. Only a ConfigDrive has *password*. Pure."""
+    if has_config_drive(vm):
+        return config_drive.config_drive_files(vm, _seed_instance_id(vm), password)
     # JSON is valid YAML except for surrogate escapes, so non-ASCII text is not escaped.
     files = {
         "meta-data": _encode_json(
@@ -69,9 +79,10 @@ def seed_files(vm: Vm) -> dict[str, bytes]:
     return files
 
 
-def seed_image(vm: Vm) -> bytes:
+def seed_image(vm: Vm, password: str = "") -> bytes:
     """Build the VM's cloud-init seed ISO. Raises VmInvalidError for invalid user data."""
-    return build_iso(LABEL, seed_files(vm))
+    label = config_drive.LABEL if has_config_drive(vm) else LABEL
+    return build_iso(label, seed_files(vm, password))
 
 
 async def write_seed(pool: Pool, vm: Vm) -> tuple[str, int]:
@@ -89,6 +100,10 @@ async def refresh_seed(pool: Pool, vm: Vm) -> None:
         image = await run_or_abandon(pool.path_of(_seed_file(vm)).read_bytes)
     except FileNotFoundError:
         return  # QEMU reports it
+    if has_config_drive(vm) or volume_label(image) == config_drive.LABEL:
+        if image != seed_image(vm):
+            await write_seed(pool, vm)
+        return
     network = network_config(vm)
     has_nics = _encode_json(network) in image if network else not _HAS_NICS.search(image)
     if not has_nics or json.dumps(_seed_instance_id(vm), ensure_ascii=False).encode() not in image:
@@ -100,6 +115,8 @@ async def overwrite_open_seed(pool: Pool, vm: Vm) -> None:
 
     The disk cannot grow. If that or anything else prevents it, the next start refreshes the seed.
     """
+    if has_config_drive(vm):
+        return  # Cloudbase-Init configures the network only once.
 
     def overwrite(image: bytes) -> None:
         with pool.path_of(_seed_file(vm)).open("r+b", buffering=0) as file:
@@ -117,6 +134,8 @@ def _seed_file(vm: Vm) -> str:
 
 def _merged_user_data(vm: Vm) -> bytes:
     """Return the operator's cloud-init user data combined with our SSH keys and agent setup."""
+    if vm.os == "windows" and windows_header_of(vm.user_data):
+        return for_cloudbase_init(vm.user_data)  # on a snapshot from before its ConfigDrive
     ours: dict[str, Any] = {
         # On a conflict the operator's value wins; lists are concatenated.
         "merge_how": [

@@ -26,6 +26,9 @@ CONTENT_TYPES = {
     "#!": "text/x-shellscript",
 }
 """Content type by first line. Of two overlapping prefixes, the longer comes first."""
+_WINDOWS_HEADER = re.compile(
+    r"\s*(?:(#ps1(?:_sysnative|_x86)?|rem[ \t]+cmd)(?!\S)|(<powershell>|<script>))", re.IGNORECASE
+)
 
 
 def check_user_data(data: bytes | str) -> str:
@@ -33,13 +36,14 @@ def check_user_data(data: bytes | str) -> str:
 
     Raises VmInvalidError: cloud-init would silently ignore the data, or it is too large.
     """
-    if isinstance(data, bytes) and data[:2] == b"\x1f\x8b":
-        data = _gunzip(data)
-    text = read_text(data, "use the user data")
-    if len(text.encode()) > MAX_USER_DATA_BYTES:
-        raise _user_data_error("the data exceeds 1 MiB", "load the rest with #include URL")
+    text = decode_user_data(data)
     if not text.strip():
         return ""
+    if windows_header_of(text):
+        raise _user_data_error(
+            "it is a script for Windows, which cloud-init does not run",
+            "create the VM with --os windows",
+        )
     # cloud-init only checks the first line, and people put comments above it.
     text = re.sub(r"\A(?:[ \t]*\n|# .*\n|---[ \t]*\n)+(?=#cloud-config)", "", text, flags=re.I)
     text = text.strip("\n") + "\n"
@@ -48,7 +52,7 @@ def check_user_data(data: bytes | str) -> str:
     kind = content_type_of(text)
     if not kind:
         first = text.split("\n", 1)[0][:40]
-        remedy = "start the data with the line #cloud-config, or #!/bin/sh for a script"
+        remedy = "start the data with the line #cloud-config, #!/bin/sh for a script, or #ps1_sysnative for PowerShell under --os windows"
         raise _user_data_error(f"cloud-init does not recognise the first line {first!r}", remedy)
     if kind == "multipart":
         _validate_mime(text)
@@ -57,6 +61,22 @@ def check_user_data(data: bytes | str) -> str:
             "the cloud-config is not a YAML mapping", "use keys like `packages: [vim]`"
         )
     return text
+
+
+def decode_user_data(data: bytes | str) -> str:
+    """Return the text of user data, however it was saved. Raises VmInvalidError."""
+    if isinstance(data, bytes) and data[:2] == b"\x1f\x8b":
+        data = _gunzip(data)
+    text = read_text(data, "use the user data")
+    if len(text.encode()) > MAX_USER_DATA_BYTES:
+        raise _user_data_error("the data exceeds 1 MiB", "load the rest with #include URL")
+    return text
+
+
+def windows_header_of(text: str) -> str | None:
+    """Return the header of a script for Windows, spelt as Cloudbase-Init wants it, if it has one."""
+    found = _WINDOWS_HEADER.match(text)
+    return " ".join((found[1] or found[2]).lower().split()) if found else None
 
 
 def content_type_of(text: str) -> str:

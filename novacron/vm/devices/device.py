@@ -42,6 +42,8 @@ class LaunchContext(Record):
     numa_node: int | None = None  # the one that guest RAM prefers
     held_layers: Mapping[str, Sequence[str]] = {}
     """By disk name: its backing files, down to one that a former host's QEMU has locked to write."""
+    secret_seed: bytes = b""
+    """The seed with the guest's password. QEMU reads it from memory instead of the pool's file."""
 
 
 class StateFile(Record):

@@ -31,7 +31,7 @@ from novacron.vm.devices.nic import check_queue_total, nics_of
 from novacron.vm.devices.nic_places import check_layout
 from novacron.vm.devices.onboard import OnboardDevices
 from novacron.vm.devices.passthrough import PciPassthrough
-from novacron.vm.devices.seed import CloudInitSeed
+from novacron.vm.devices.seed import CloudInitSeed, ConfigDrive
 from novacron.vm.devices.tpm import Tpm
 from novacron.vm.devices.windows import HyperV, LocalTimeClock, NoHpet
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
@@ -114,6 +114,8 @@ def required_packages(settings: HardwareSettings) -> frozenset[str]:
 
 def drive_of(disk: Disk) -> Drive:
     """Return the device object for an entry of a VM's ``disks``."""
+    if disk.kind == "seed" and disk.config_drive:
+        return ConfigDrive(disk)
     return _DRIVES[disk.bus if disk.kind == "disk" else disk.kind](disk)
 
 

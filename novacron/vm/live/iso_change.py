@@ -40,14 +40,14 @@ async def insert(hypervisor: Hypervisor, pools: Pools, guest: Guest, vm: Vm, dri
             await block_nodes.close_unused_files(guest)
             raise
     device = {"id": drive_of(drive).device_id}
-    await _replace_medium(guest, device, name)
+    await replace_medium(guest, device, name)
     await guest.execute("blockdev-close-tray", device)
     await hypervisor.record_drive(vm, drive.id, drive)
     await hot_plug.delete_blockdevs(guest, drive, but=name)
     await guest.refresh_disks()
 
 
-async def _replace_medium(guest: Guest, device: dict[str, str], node: str) -> None:
+async def replace_medium(guest: Guest, device: dict[str, str], node: str) -> None:
     """Try again if the guest closes the tray in between, as every firmware does while it boots."""
     for attempt in range(1, ATTEMPTS + 1):
         # Forced: an installer locks the tray.

@@ -161,6 +161,7 @@ class Guest:
         """Those that were plugged in again after an ejection."""
         self.onlining_attempts = 0
         """How often its agent is yet to be asked to bring hot-plugged vCPUs and memory online."""
+        self.resets = 0  # how often the guest has rebooted, as far as this node has seen
         self.device_changes = 0
         """Rises whenever QEMU may have lost a device: at its event, and at each new connection."""
         self.ejection_lock = trio.Lock()
@@ -374,6 +375,7 @@ class Guest:
                 self.shut_down = bool(data.get("guest")) and data.get("reason") != "guest-panic"
                 self._set_state_and_notify("stopping", "")
             case "RESET":
+                self.resets += 1
                 self.onlining_attempts = ONLINING_ATTEMPTS if self.has_plugged else 0
             case "DEVICE_DELETED":
                 self.device_changes += 1

@@ -58,6 +58,28 @@ class InheritedDevices:
             changed.append((name, value))
         return changed
 
+    def serve_from_memory(
+        self, options: Sequence[Option], node_name: str, content: bytes, first_number: int
+    ) -> list[Option]:
+        """Return *options* in which the raw node *node_name* has *content*, and no file on a disk."""
+        with open(os.memfd_create(node_name), "wb") as memory:
+            memory.write(content)
+            memory.flush()
+            number = first_number + len(self.descriptors)
+            self.descriptors.append(os.open(f"/proc/self/fd/{memory.fileno()}", os.O_RDONLY))
+        changed: list[Option] = []
+        for name, value in options:
+            node = json.loads(value) if name == "blockdev" and value else {}
+            if node.get("node-name") == node_name:
+                # Under the path of the file that it stands in for, like every passed file.
+                added = {"fd": number, "set": number, "opaque": node["file"]["filename"]}
+                changed.append(("add-fd", encode_qemu_key_values(added)))
+                cached = {"locking": "off", "cache": {"direct": False}}
+                node["file"] = {"driver": "file", **_options(number, writable=False), **cached}
+                value = encode_compact_json(node)
+            changed.append((name, value))
+        return changed
+
     def close(self) -> None:
         while self.descriptors:
             os.close(self.descriptors.pop())

@@ -162,6 +162,12 @@ class RouteToSite:
                 why="some of its settings wait for a restart",
                 remedy=f"run `novacron vm restart {vm.name}` first, or add --offline",
             )
+        if vm.password is not None:
+            raise VmConflictError(
+                f"cannot migrate {vm.name} to another site yet",
+                why="its seed still has the password for its first boot, which only this site can decrypt",
+                remedy=f"wait until Windows is set up, and run: novacron vm edit {vm.name} --forget-password",
+            )
         record = await self._primaries.read(vm.id)
         check_may_start(self._primaries.cluster, record, vm, "migrate")
         known = vm.current_generation(), record.generation if record else 0

@@ -110,7 +110,7 @@ def local_offer(
         for disk in vm.disks
     )
     nics = tuple(nic for nic in vm.nics if nic.network is None)
-    vm = vm.model_copy(update={"pool": home, "disks": disks, "nics": nics})
+    vm = vm.model_copy(update={"pool": home, "disks": disks, "nics": nics, "password": None})
     bases = {image.id for image in images if image.kind == "disk"}
     figures = {"used_bytes", "data_bytes", "accelerator", "memory_bytes", "lacking", "cpu"}
     return Offer(
@@ -137,7 +137,8 @@ def _with_stored_cpu(running: Hardware, stored: Hardware) -> Hardware:
 
 def _local_disk(vm_id: VmId, disk: Disk, pool: str, home: str) -> Disk:
     if disk.kind == "seed":
-        return cloud_init_seed_disk(vm_id, home).model_copy(update={"id": disk.id})
+        seed = cloud_init_seed_disk(vm_id, home, config_drive=disk.config_drive)
+        return seed.model_copy(update={"id": disk.id})
     disk = disk.model_copy(update={"pool": pool, "restoring": None})
     if disk.kind == "cdrom":
         # The file becomes that of this site's image, and until then names none.

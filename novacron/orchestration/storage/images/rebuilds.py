@@ -6,8 +6,9 @@ import contextlib
 import secrets
 from collections.abc import Mapping
 from functools import partial
+from typing import Annotated
 
-from novacron.files.stored import new_id
+from novacron.files.stored import OMITTED_IF_EMPTY, new_id
 from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.costs import CostlyTask, cost_of_disks
@@ -15,22 +16,28 @@ from novacron.orchestration.host.promises import Change
 from novacron.orchestration.host.unfinished_disks import check_may_run
 from novacron.orchestration.storage.images.fetcher import IMAGE_FIELDS, ImageFetcher
 from novacron.orchestration.storage.images.requests import RebuildVm
-from novacron.orchestration.storage.root_swaps import RootSwaps, System, root_of
+from novacron.orchestration.storage.root_swaps import RootSwaps, System, root_of, with_system
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.protection import check_unprotected
+from novacron.orchestration.vms.windows_setup import (
+    check_seed_serves,
+    check_takes_password,
+    notes_on_windows,
+    user_data_for,
+)
 from novacron.parsing.project_names import project_of
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
 from novacron.vm.cloud_init.conflicts import notes_on_user_data
-from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
+from novacron.vm.cloud_init.seed import read_ssh_key
 from novacron.vm.devices.registry import cdrom_drives
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmNotFoundError
-from novacron.vm.spec import Disk, Image, Provisioning, Vm
+from novacron.vm.spec import Disk, Image, Provisioning, SeedPassword, Vm
 from novacron.vm.storage import allocation, volumes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.names import is_catalog_name, stored_name
-from novacron.vm.versions import REBUILD_SPEC_VERSION
+from novacron.vm.versions import REBUILD_SPEC_VERSION, WINDOWS_SPEC_VERSION
 
 _FIELDS = ("image", "kernel", "initrd")
 Images = Mapping[str, Image]
@@ -59,6 +66,8 @@ class RebuildTask(CostlyTask):
     )
     id: VmId
     request: RebuildVm
+    password: Annotated[SeedPassword | None, OMITTED_IF_EMPTY] = None
+    """In place of the request's."""
 
     def cost(self, host: Host) -> str:
         root = (vm := host.inventory.vms.get(self.id)) and vm.root_disk()
@@ -85,7 +94,9 @@ class Rebuilds:
         """Queue a task that rebuilds a VM. Raises VmError for all that can be known by now."""
         vm = self._inventory.get(request.vm)
         await self._preview(vm, request)
-        arguments = RebuildTask(id=vm.id, request=request)
+        password = await self._power.passwords.seal(request.password)
+        stored = request.model_copy(update={"password": None})
+        arguments = RebuildTask(id=vm.id, request=stored, password=password)
         return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
 
     def plan(self, request: RebuildVm) -> Change:
@@ -112,7 +123,11 @@ class Rebuilds:
             elif reference:
                 kind = IMAGE_FIELDS[field]
                 images[field] = await self._fetcher.describe_image(reference, kind, named.pool)
+        # An image from the catalog is missing among *images*.
+        what = f"cannot rebuild {vm.name}"
+        check_takes_password(what, request.password, vm.os, has_image=bool(named.image))
         system = _new_system(vm, request, images, await self._new_build(vm))
+        system = await self._for_windows(vm, system, has_password=bool(request.password))
         await self._swaps.check(vm, system, images=[*images.values()])
         await self._require_room(vm, system.root)
         return self._swaps.describe(vm, system)._replace(notes=_notes(vm, system), unknown=unknown)
@@ -124,6 +139,17 @@ class Rebuilds:
         """
         is_free = root_of(vm).build or await self._releases.all_support(REBUILD_SPEC_VERSION)
         return secrets.token_hex(4) if is_free else ""
+
+    async def _for_windows(self, vm: Vm, system: System, *, has_password: bool) -> System:
+        """Return *system* with a ConfigDrive if it can have one. Raises VmError if it needs one."""
+        if vm.os != "windows" or not system.provisioning.has_seed:
+            return system
+        if vm.provisioning().config_drive or await self._releases.all_support(WINDOWS_SPEC_VERSION):
+            provisioning = system.provisioning.model_copy(update={"config_drive": True})
+            system = system.model_copy(update={"provisioning": provisioning})
+        after = with_system(vm, system)
+        check_seed_serves(f"cannot rebuild {vm.name}", after, has_password=has_password)
+        return system
 
     def _check_allowed(self, vm: Vm, request: RebuildVm) -> None:
         check_unprotected(vm, f"rebuild {vm.name}")
@@ -185,6 +211,9 @@ class Rebuilds:
         vm = self._inventory.get(vm.id)
         self._check_allowed(vm, request)
         system = _new_system(vm, request, images, build)
+        system = await self._for_windows(vm, system, has_password=bool(arguments.password))
+        if arguments.password is not None:
+            system = system.model_copy(update={"password": arguments.password})
         await self._require_room(vm, system.root)
         await self._swaps.run(
             context,
@@ -223,6 +252,7 @@ class Rebuilds:
 
 def _notes(vm: Vm, system: System) -> list[str]:
     notes = [*notes_on_user_data(vm.with_provisioning(system.provisioning))]
+    notes += notes_on_windows(with_system(vm, system))
     if system.provisioning.has_seed and not system.root.build:
         notes.append(
             "the VM keeps its cloud-init instance id, because a node or paired site may run an older "
@@ -256,9 +286,12 @@ def _new_system(vm: Vm, request: RebuildVm, images: Images, build: str) -> Syste
         provisioning=Provisioning(
             image=origin.name if origin else vm.image,
             ssh_keys=tuple(key for text in keys for key in read_ssh_key(text)),
-            user_data=check_user_data(user_data) if user_data else "",
+            user_data=user_data_for(vm.os, user_data),
             has_seed=bool(origin or keys or user_data or vm.provisioning().has_seed),
+            config_drive=vm.provisioning().config_drive,
         ),
+        # One that the seed still has serves the new first boot too.
+        password=vm.password.model_copy(update={"ran_seconds": 0}) if vm.password else None,
     )
 
 

@@ -11,6 +11,7 @@ from novacron.orchestration.frame.requests import (
     FullName,
     ImageReference,
     OfVm,
+    Password,
     Reference,
     Request,
     TargetProject,
@@ -63,6 +64,7 @@ class RebuildVm(OfVm):
     user_data: str | None = Field(
         None, max_length=512 * 1024, description="User data for cloud-init. Null: unchanged."
     )
+    password: Password = None
     force: bool = Field(
         False,
         description="Rebuild the VM even if it is running: it is shut down, and started again.",

@@ -1,5 +1,6 @@
 // The console password of a cloud image's default user. It goes into the user data, which the VM's
-// record, backups and exports keep, so only its hash leaves the browser.
+// record, backups and exports keep, so only its hash leaves the browser. Windows needs the password
+// itself, which the node encrypts, and removes after the first boot.
 
 import { field, pair } from "./forms.js";
 
@@ -29,20 +30,28 @@ export async function shaCrypt(password, saltText) {
 export function passwordFields() {
   const secret = { type: "password", verbatim: true, autocomplete: "new-password" };
   return pair(
-    field("Console password", "password", { ...secret, hint: "For a cloud image's default user, such as debian" }),
+    field("Console password", "password", { ...secret, hint: "For a cloud image's default user, such as debian, or Admin in Windows" }),
     field("Repeat it", "repeated", secret),
   );
 }
 
+/** The field for the password of a Windows guest that is set up anew. */
+export const windowsPasswordField = (hint) => field("Password", "password", { type: "password", verbatim: true, autocomplete: "new-password", hint });
+
 const invalid = (name, message) => Object.assign(new Error(message), { errors: [{ where: `body.${name}`, message }] });
 
-/** Return a new VM's request with the values of `passwordFields` turned into user data. */
+/** Return a new VM's request with the values of `passwordFields` turned into user data, unless it is for Windows. */
 export async function withPasswordInUserData({ password, repeated, ...request }) {
   if (password !== repeated) throw invalid("repeated", "the two passwords differ");
   if (!password) return request;
+  if (request.os === "windows") {
+    if (!request.image) throw invalid("password", "only an image with Cloudbase-Init takes one; an installer asks for its own");
+    if (!isSecureContext) throw invalid("password", "open this page by HTTPS to set one");
+    return { ...request, password };
+  }
   if ([...password].length > MAX_LENGTH) throw invalid("password", `use at most ${MAX_LENGTH} characters`);
   if (!crypto.subtle) throw invalid("password", "open this page by HTTPS to set one");
-  if (request.os === "windows" || !(request.image || request.kernel)) throw invalid("password", "only a Linux cloud image takes one; an installer asks for its own");
+  if (!(request.image || request.kernel)) throw invalid("password", "only a cloud image takes one; an installer asks for its own");
   const given = request.user_data ?? "#cloud-config\n";
   if (!/^(?:\s*\n|# .*\n|---\s*\n)*#cloud-config\s*\n/i.test(given) || /^(["']?(password|chpasswd)\b|[{[]|\.\.\.)/m.test(given)) {
     throw invalid("password", "it can only be added to a plain #cloud-config without passwords; set it in your user data instead");

@@ -2,7 +2,7 @@
 
 import { call, get, getOptional, nodePrefix, path, post, prepare, user } from "./api.js";
 import { nodeChoices } from "./cluster.js";
-import { passwordFields, withPasswordInUserData } from "./console-password.js";
+import { passwordFields, windowsPasswordField, withPasswordInUserData } from "./console-password.js";
 import { h, update } from "./dom.js";
 import { failoverVerdict, nodeLossField, replicationField, withPageRemedy } from "./failover.js";
 import { bytes, duration, exactSize, isCrash, parseList, sortByName } from "./format.js";
@@ -257,6 +257,7 @@ export function cloneVm(vm, chosen) {
   const fields = [
     nameField(`${vm.name}-2`),
     vm.snapshots.length > 0 && select("Source", "snapshot", sources, chosen),
+    vm.config_drive && windowsPasswordField("Without one, Cloudbase-Init gives its user a random password"),
     checkbox("Isolated: without NICs, PCI devices, tags and policies", "isolated"),
     checkbox("Start after cloning", "start"),
     spaceWarning(vm.disks, (amount) => `The clone takes ${amount}.${vm.started_at ? " To clone the running VM, a temporary snapshot takes as much." : ""}`),

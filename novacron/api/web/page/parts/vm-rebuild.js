@@ -1,6 +1,7 @@
 // The dialog that gives a VM a new root disk from an image.
 
 import { get, path, prepare } from "./api.js";
+import { windowsPasswordField } from "./console-password.js";
 import { h } from "./dom.js";
 import { confirmChange, field, pair, select, sizeField } from "./forms.js";
 import { imageChoice } from "./projects.js";
@@ -17,6 +18,7 @@ export async function rebuildVm(vm) {
     vm.kernel && pair(select("Kernel", "kernel", ofKind("boot")), select("Initrd", "initrd", ofKind("boot"))),
     field("SSH public keys", "ssh_keys", { tag: "textarea", parse: (text) => text.split(/\s*\n\s*/), blank: [], hint: "One per line" }, ssh_keys.join("\n")),
     field("Cloud-init user data", "user_data", { tag: "textarea", rows: 6, verbatim: true, blank: "" }, user_data),
+    vm.os === "windows" && windowsPasswordField("For the user that Cloudbase-Init sets up"),
   ];
   confirmChange(`Rebuild ${vm.name}`, "Rebuild", fields, (values) => prepare("POST", path`/vms/${vm.id}/rebuild`, { ...values, force: runs }));
 }

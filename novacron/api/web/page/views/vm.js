@@ -245,6 +245,7 @@ export default (id, requestedTab) => {
         vm.cpu_shares_warning,
         vm.io_threads_warning,
         vm.ejection_warning,
+        vm.password_in_seed && "The seed still has the password. It leaves once the guest has run for an hour without a reboot.",
         vm.secure_boot_warning,
         vm.confinement_warning,
         vm.live_restore && `A live restore is copying the disks. ${vm.live_restore.problem}`,
