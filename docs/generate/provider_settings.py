@@ -44,6 +44,7 @@ OFFERED = {
 WRITTEN_BY_HAND = {
     **{name: name for name in ("name", "image", "kernel", "initrd", "pool", "ssh_keys")},
     **{name: name for name in ("user_data", "publish", "host_loopback", "bridge")},
+    "password": "password",
     "disk_bytes": "size",
     "disk_bus": "bus",
     "iso": "isos",

@@ -29,7 +29,8 @@ def test_nothing_is_listed_in_vain(generator):
     assert offered <= SETTINGS.keys()
     assert sorted([*offered, *by_hand, *excluded]) == sorted(CreateVm.model_fields)
     assert all(excluded.values())
-    assert {*by_hand.values()} <= {*re.findall(r'\{name: "(\w+)"', FIELDS)}
+    attributes = {*re.findall(r'\{name: "(\w+)"', FIELDS)}
+    assert {*by_hand.values()} - attributes == {"password"}  # It is write-only, in password.go.
 
 
 def test_each_field_of_a_new_nic_is_offered():

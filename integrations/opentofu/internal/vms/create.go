@@ -66,14 +66,14 @@ func createRequest(plan object) object {
 //
 // Only the task says which VM is this one: a namesake may be someone else's, and a VM that a failed
 // creation leaves in the state is destroyed by the next apply.
-func (r *remote) create(ctx context.Context, plan object) error {
+func (r *remote) create(ctx context.Context, plan object, password any) error {
 	project := lower(as[string](plan["project"]))
 	if len(peerTexts(plan)) > 0 {
 		if err := r.resolveNewPeers(ctx, project, plan); err != nil {
 			return err
 		}
 	}
-	params := withMembers(api.VmCreateParams{}, r.withPeerNames(createRequest(plan)))
+	params := withMembers(api.VmCreateParams{}, addPassword(r.withPeerNames(createRequest(plan)), password))
 	for run := 1; ; run++ {
 		task, err := client.Run(ctx, r.client, api.OpVmCreate, params,
 			client.InProject(project), client.OnNode(strings.TrimSpace(as[string](plan["initial_node"]))))

@@ -42,7 +42,7 @@ func TestOnlyItsTaskSaysWhichVMACreationHasMade(t *testing.T) {
 		}))
 		address, _ := url.Parse(node.URL)
 		r := &remote{client: client.New(client.Config{Endpoints: []*url.URL{address}}), memo: &memo{}}
-		err := r.create(t.Context(), created(web))
+		err := r.create(t.Context(), created(web), nil)
 		node.Close()
 		if err == nil || r.id != c.id || len(creations) != c.creations {
 			t.Fatalf("%s: id %q after %d creations, with %v", name, r.id, len(creations), err)

@@ -197,6 +197,7 @@ func withMembers[P any](params P, members object) P {
 // vmOf reads a configuration, plan or state. The framework passes a list without blocks as null.
 func vmOf(value tftypes.Value) object {
 	vm := as[object](toPlain(value))
+	delete(vm, passwordName)
 	for _, blocks := range []string{"disk", "nic"} {
 		if vm != nil && vm[blocks] == nil {
 			vm[blocks] = none

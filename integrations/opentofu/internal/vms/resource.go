@@ -105,7 +105,7 @@ func (v vmResource) Create(ctx context.Context, req resource.CreateRequest, resp
 	err := r.checkNoCopy(ctx, plan)
 	for isDue := err == nil; isDue; {
 		mayRepeat := v.session.Plans().Attempt(ctx)
-		err = r.create(ctx, plan)
+		err = r.create(ctx, plan, passwordOf(req.Config.Raw))
 		failure, _ := errors.AsType[*client.Error](err)
 		isDue = failure != nil && r.id == "" && mayRepeat(failure.Code)
 	}
@@ -212,7 +212,7 @@ func (v vmResource) Update(ctx context.Context, req resource.UpdateRequest, resp
 	// Reading changes the memo.
 	changed := changedOrigins(plan, state, r.memo)
 	config := vmOf(req.Config.Raw)
-	rebuild := rebuildRequest(plan, config, changed)
+	rebuild := addPassword(rebuildRequest(plan, config, changed), passwordOf(req.Config.Raw))
 	actual, err := r.readUnchanged(ctx, plan, state)
 	var c *change
 	if err == nil {

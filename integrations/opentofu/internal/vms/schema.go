@@ -26,7 +26,7 @@ func (vmResource) Metadata(_ context.Context, req resource.MetadataRequest, resp
 func (vmResource) Schema(ctx context.Context, _ resource.SchemaRequest, resp *resource.SchemaResponse) {
 	resp.Schema = schema.Schema{
 		Description: "A VM with its disks, NICs, firewall and cloud-init data. Destroying it shuts its guest down, and moves it to the trash. Import it by its name or id.",
-		Attributes:  attributes(vmFields),
+		Attributes:  withPasswordAttribute(attributes(vmFields)),
 		Blocks: map[string]schema.Block{
 			"disk": schema.ListNestedBlock{
 				Description:  "A disk, identified by its name. One that is not listed goes to the trash, except for the disk root.",
@@ -71,6 +71,7 @@ func (vmResource) ValidateConfig(_ context.Context, req resource.ValidateConfigR
 	config, found := vmOf(req.Config.Raw), &resp.Diagnostics
 	validate(found, path.Empty(), vmFields, config)
 	validate(found, path.Root("firewall"), firewallFields, as[object](config["firewall"]))
+	validatePassword(found, passwordOf(req.Config.Raw), config)
 	validateDisks(found, config)
 	validateNICs(found, config)
 	name, project := as[string](config["name"]), config["project"]
