@@ -54,6 +54,7 @@ nav:
       - guide/guest-networks.md
       - guide/firewalls.md
       - guide/hardware.md
+      - guide/windows.md
       - guide/growing.md
       - guide/large-vms.md
       - guide/guest-speed.md

@@ -385,6 +385,7 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "san.md": {
         "": "needs an array; tests/integrations/opentofu/test_lvm_pool.py runs its commands"
     },
+    "windows.md": {"": "needs a Windows image; tests/cli/vm/test_password.py runs its commands"},
     "secrets.md": {"": "needs the data of an earlier release"},
     "api.md": {"": "tests/integration/test_programs.py runs its programs"},
     "api-retries.md": {"": "tests/api/repeats/ sends its requests"},

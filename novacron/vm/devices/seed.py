@@ -76,8 +76,8 @@ class ConfigDrive(_Seed):
     def why_not_removable(self) -> str:
         return "Cloudbase-Init reads the guest's host name and SSH keys from this drive"
 
-    def qemu_controller_arguments(self) -> dict[str, Any]:
-        address = {"bus": "pci.0", "addr": f"{self.disk.slot:#x}"}
+    def qemu_controller_arguments(self, hardware: Hardware) -> dict[str, Any]:
+        address = pci.address_arguments(hardware, self.disk.slot)
         return {"driver": "ich9-ahci", "id": self.pci_device_id, **address}
 
     def qemu_device_arguments(self, hardware: Hardware) -> dict[str, Any]:

@@ -55,7 +55,7 @@ def walk(cluster, folder, capsys):
     (folder / "password").unlink()
     assert "nothing to change" in cluster.apply(site)
     site["vms"]["new"] = site["vms"]["dc"].copy()
-    assert "no such file" in str(cluster.attempt(site))
+    assert "no such file" in str(cluster.attempt(site).error)
 
     options = "--os windows --bios --memory 64M --image one --no-start --password-file -"
     assert create_vm(cluster._parse("vm", "create", "app", *options.split())) == 0

@@ -48,7 +48,7 @@ def _statements(module):
 
 
 def _compiled(statements, **names):
-    exec(compile(ast.Module(statements, []), "cloudbase-init", "exec"), names)
+    exec(compile(ast.Module(statements, []), "cloudbase-init", "exec"), names)  # noqa: S102
     return SimpleNamespace(**names)
 
 

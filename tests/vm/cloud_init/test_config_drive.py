@@ -30,7 +30,7 @@ SCRIPT = "Set-Content C:\\made.txt 'yes'\nexit 1001\n"
 
 def windows(config_drive=True, **more):
     seed = cloud_init_seed_disk("id", "local", config_drive=config_drive)
-    return Vm(name="shop_dc-1", os="windows", disks=(seed,), ssh_keys=(KEY,), **more)
+    return Vm(name="shop_dc-1", os="windows", memory_bytes=1, disks=(seed,), ssh_keys=(KEY,), **more)
 
 
 def lan(number, *addresses, **more):
