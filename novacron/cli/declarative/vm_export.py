@@ -42,6 +42,8 @@ def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
     cluster.enter(project_of(vm["name"]))
     vm = cluster.names.vm(vm)
     remarks = []
+    if any(nic.get("isolated") for nic in vm["nics"]):
+        remarks.append("its NICs are a trial's isolated ones, which a file cannot express")
     try:
         state = read_state(cluster, vm, ["firewall", "user_data"])
     except NodeDeniedError:

@@ -58,7 +58,7 @@ FIELDS = {
         {
             "id kind static mtu queues": "the node derives it, also from the network",
             "receive_ring": "the node derives it from the VM's nic_ring",
-            "slot imposed_bits_per_second": "a remark names it",
+            "slot isolated imposed_bits_per_second": "a remark names it",
         },
     ),
     Publish: (
