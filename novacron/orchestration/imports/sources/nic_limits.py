@@ -20,10 +20,10 @@ class Excess(Record):
 
 
 def excess_nics(
-    networks: Mapping[ForeignNic, str], others: Sequence[ForeignNic], disk_count: int
+    networks: Mapping[ForeignNic, str], unmapped: Sequence[ForeignNic], disk_count: int
 ) -> Iterator[Excess]:
-    """*others* are isolated or unmapped. They count, so that a listing names the limit too."""
-    nics = [*networks, *others]
+    """The *unmapped* NICs count too, so that a listing names the limit before any is mapped."""
+    nics = [*networks, *unmapped]
     limit = sum(slot not in DISK_SLOTS[:disk_count] for slot in NIC_SLOTS)
     if len(nics) > limit:
         subject = "a VM" if limit == MAX_NICS else f"a VM with {disk_count} disks"

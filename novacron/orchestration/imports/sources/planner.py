@@ -197,8 +197,7 @@ class Planner:
                 f"no network is given for {lacking}",
                 f"add {mapping_option(lacking)}, with `user` or one from `novacron network list`, or `none` to omit the NIC",
             )
-        isolated = networks if request.trial else {}
-        for excess in [*excess_nics(plan.networks, [*unmapped, *isolated], len(whole.disks))]:
+        for excess in [*excess_nics(networks, unmapped, len(whole.disks))]:
             plan.refuse(excess.why, excess.remedy)
             # The plan goes on without them, to find the other needs and the losses too.
             networks = {nic: one for nic, one in networks.items() if nic not in excess.nics}
