@@ -40,6 +40,7 @@ nav:
       - guide/trial-report.md
       - guide/preparing-guests.md
       - guide/moving-in-waves.md
+      - guide/moving-in-networks.md
       - guide/moving-in-limits.md
   - Run VMs:
       - guide/virtual-machines.md
