@@ -12,6 +12,7 @@ import pytest
 
 from bench.lab.netns import LabError, run
 from novacron.vm.errors import VmConflictError
+from novacron.vm.foreign.segments import segment_name
 from novacron.vm.sources import libvirt, qemu_nbd
 from novacron.vm.sources.connection import connect
 from novacron.vm.sources.errors import SourceError
@@ -110,6 +111,22 @@ async def test_many_vms_take_few_commands(host, driver, tmp_path, monkeypatch):
         (f"vm{number:02}", ("wave-1", "db"), number) for number in range(30)
     ]
     assert (tmp_path / "calls").read_text() == "\n" * 3
+
+
+async def test_a_nic_has_the_vlan_of_its_port_group(host, driver, tmp_path):
+    name = "-the 'office'"
+    network = f"""<network><name>{name}</name><forward mode='bridge'/><bridge name='ovs0'/>
+        <virtualport type='openvswitch'/><vlan><tag id='5'/></vlan>
+        <portgroup name='payroll'><vlan><tag id='20'/></vlan></portgroup></network>"""
+    host.virsh("net-define", "/dev/stdin", text=network)
+    nics = "".join(
+        f"""<interface type='network'><source network="{name}" {group}/></interface>"""
+        for group in ("", "portgroup='payroll'")
+    )
+    id = host.define("shop", [small_disk(tmp_path / "a")], extra_devices=nics)
+    for vm in (*await driver.list_vms(), (await driver.inspect(id)).vm):
+        assert [*map(segment_name, vm.foreign.nics)] == [f"{name}.5", f"{name}/payroll.20"]
+        assert "NIC" not in str(vm.foreign.omitted)
 
 
 async def test_the_guard_explains_itself_and_keeps_the_rest_of_the_definition(

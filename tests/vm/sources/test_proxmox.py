@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from bench.lab.netns import LabError
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
+from novacron.vm.foreign.segments import segment_name
 from novacron.vm.sources import proxmox_files
 from novacron.vm.sources.connection import connect
 from novacron.vm.sources.errors import SourceError
@@ -55,6 +56,15 @@ def disk(tmp_path):
 
 class TestProxmox(DriverContract):
     pass
+
+
+async def test_a_nic_has_the_vlan_of_its_vnet(source, driver, disk):
+    (sdn := source.path("/etc/pve/sdn")).mkdir(exist_ok=True)
+    (sdn / "zones.cfg").write_text("vlan: site\n\tbridge vmbr0\n\n")
+    (sdn / "vnets.cfg").write_text("vnet: payroll\n\tzone site\n\ttag 30\n\n")
+    id = source.define("shop", [disk], net0="virtio,bridge=payroll")
+    for vm in (*await driver.list_vms(), (await driver.inspect(id)).vm):
+        assert [*map(segment_name, vm.foreign.nics)] == ["payroll.30"]
 
 
 async def test_a_listing_explains_what_cannot_be_imported(source, driver, disk):

@@ -94,9 +94,10 @@ class Segments:
     """The segments that the VMs of a source are on."""
 
     def __init__(self, vms: Iterable[SourceVm]) -> None:
+        self._nics = [nic for vm in vms for nic in _nics(vm) if segment_name(nic)]
         self._by_name: dict[str, set[str]] = defaultdict(set)
         self._by_likeness: dict[str, set[str]] = defaultdict(set)
-        for nic in (nic for vm in vms for nic in _nics(vm) if segment_name(nic)):
+        for nic in self._nics:
             self._by_name[network_of(nic)].add(segment_id(nic))
             for name in (network_of(nic), _name_in_descriptor(nic)):
                 self._by_likeness[name.lower()].add(segment_id(nic))
@@ -123,6 +124,11 @@ class Segments:
         ]
         covered: dict[str, dict[str, str]] = defaultdict(dict)
         sent: dict[str, dict[str, str]] = defaultdict(dict)
+        # Also outside the wave: the same command may have imported those before.
+        for nic in self._nics:
+            mapping = mapping_of(nic._replace(label=""), mappings)
+            if mapping is not None and mapping.network is not None:
+                sent[mapping.network][segment_id(nic)] = self.name_of(nic)
         for vm, nic, network, mapping in joining:
             if mapping is not None:
                 shown = self.name_of(nic) if segment_name(nic) else f"{nic.label} of {vm.name}"

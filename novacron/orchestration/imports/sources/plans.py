@@ -11,13 +11,14 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.imports.foreign_imports import describe_plan
-from novacron.orchestration.imports.sources.networks import Segments, mapping_of
+from novacron.orchestration.imports.sources.networks import Segments, choose_networks, mapping_of
 from novacron.orchestration.imports.sources.originals import Originals
 from novacron.orchestration.imports.sources.placement import Placement
 from novacron.orchestration.imports.sources.planner import Plan, Planner, unlisted_vm
 from novacron.orchestration.imports.sources.registry import SourceRegistry
 from novacron.orchestration.imports.sources.requests import MAX_WAVE_VMS, ImportFromSource
 from novacron.pacing.timeouts import hang_timeout
+from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.foreign.descriptor import LOST_STATE
 from novacron.vm.sources.driver import Driver
@@ -254,8 +255,15 @@ def _keep_segments_apart(
     for plan in plans:
         plan.segments = segments.names_of(plan.original)
     wave = [(plan.original, plan.networks) for plan in plans]
+    # A command that is repeated must not add to what its mappings have covered before.
+    wave += [
+        (plan.original, choose_networks(foreign.nics, request.network_map, DEFAULT_PROJECT, {})[0])
+        for plan in plans
+        if plan.earlier is not None and (foreign := plan.original.foreign)
+    ]
     for vm, blocker in segments.unasked_joins(wave, request.network_map):
-        by_id[vm.id].refuse(blocker.why, blocker.remedy)
+        if by_id[vm.id].earlier is None:
+            by_id[vm.id].refuse(blocker.why, blocker.remedy)
 
 
 @contextlib.asynccontextmanager

@@ -166,6 +166,7 @@ def test_a_network_of_a_later_wave_is_kept_apart_too():
     assert outcome(wave, {}, {"lan": 0}, later) == "refused"
     assert outcome(wave, {"lan": "a"}, {}, later) == "refused"
     assert outcome(wave, {"LAN": "a"}, {}, later) == "a"
+    assert outcome(wave, {"prod": "lan"}, {"lan": 0}, [standard("prod")]) == "refused"
 
 
 @pytest.mark.parametrize("wave", ALIKE)

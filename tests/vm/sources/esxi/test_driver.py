@@ -10,6 +10,7 @@ import trio
 from bench.lab.netns import LabError
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
+from novacron.vm.foreign.segments import segment_name
 from novacron.vm.sources.connection import connect
 from novacron.vm.sources.errors import SourceError
 from novacron.vm.sources.esxi.files import Locator, Vmx
@@ -46,6 +47,12 @@ def disk(tmp_path):
 
 class TestEsxi(DriverContract):
     pass
+
+
+async def test_a_nic_has_the_vlan_of_its_port_group(source, driver, disk):
+    id = source.define("shop", [disk], ethernet0_present="TRUE", ethernet0_networkName="Payroll")
+    for vm in (*await driver.list_vms(), (await driver.inspect(id)).vm):
+        assert [*map(segment_name, vm.foreign.nics)] == ["Payroll.40"]
 
 
 async def test_a_listing_explains_what_cannot_be_imported(source, driver, disk):
