@@ -29,8 +29,9 @@ from novacron.record import Record
 from novacron.system.memory_file import MemoryFile
 from novacron.units import KIB, MIB
 from novacron.vm.errors import VmError, VmInvalidError, VmUnavailableError
+from novacron.vm.sources.destinations import check_destination
 from novacron.vm.sources.errors import SourceError, SourceUnreachableError
-from novacron.vm.sources.keys import check_destination, public_keys_in
+from novacron.vm.sources.keys import public_keys_in
 from novacron.vm.sources.login_errors import last_words, login_error
 from novacron.vm.sources.model import Address
 from novacron.vm.sources.programs import EXIT_SECONDS, Program, ended_by, running
