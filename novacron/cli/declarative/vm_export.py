@@ -43,7 +43,7 @@ def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
     vm = cluster.names.vm(vm)
     remarks = []
     if any(nic.get("isolated") for nic in vm["nics"]):
-        remarks.append("its NICs are a trial's isolated ones, which a file cannot express")
+        remarks.append("Its NICs are isolated, as it is a trial. A file cannot say that.")
     try:
         state = read_state(cluster, vm, ["firewall", "user_data"])
     except NodeDeniedError:
