@@ -27,7 +27,8 @@ CONTENT_TYPES = {
 }
 """Content type by first line. Of two overlapping prefixes, the longer comes first."""
 _WINDOWS_HEADER = re.compile(
-    r"\s*(?:(#ps1(?:_sysnative|_x86)?|rem[ \t]+cmd)(?!\S)|(<powershell>|<script>))", re.IGNORECASE
+    r"\s*(?:(#ps1(?:_sysnative|_x86)?|rem[ \t]+cmd)(?!\S)|(?-i:(<powershell>|<script>)))",
+    re.IGNORECASE,
 )
 
 

@@ -20,6 +20,7 @@ from novacron.vm.errors import VmInvalidError
 
 _CMD: Final = "rem cmd"
 _HEADERS_BY_SUFFIX: Final = {".ps1": "#ps1_sysnative", ".cmd": _CMD, ".bat": _CMD}
+_POWERSHELL_SHEBANG: Final = re.compile(r"#!.*\b(?:pwsh|powershell)\b")
 _MIME_MARK: Final = "Content-Type: multipart"
 """Cloudbase-Init takes data for MIME if it has exactly this before its first empty line."""
 CLOUD_CONFIG_KEYS: Final = frozenset(
@@ -47,7 +48,7 @@ def check_any_user_data(data: bytes | str, file_name: str = "") -> str:
     header = _HEADERS_BY_SUFFIX.get(PurePath(file_name).suffix.lower())
     if windows_header_of(text):
         return text.strip("\n") + "\n"
-    if header and content_type_of(text.lstrip()) != "text/cloud-config":
+    if header and not content_type_of(text):  # Linux runs a .ps1 that begins with #!.
         return f"{header}\n" + text.strip("\n") + "\n"
     return check_user_data(text)
 
@@ -55,6 +56,8 @@ def check_any_user_data(data: bytes | str, file_name: str = "") -> str:
 def for_cloudbase_init(user_data: str) -> bytes:
     """Return *user_data* as Cloudbase-Init recognises it, which is strict about the first line."""
     text = check_any_user_data(user_data)
+    if _POWERSHELL_SHEBANG.match(text):
+        text = f"#ps1_sysnative\n{text}"
     header = windows_header_of(text)
     if header is None and content_type_of(text) == "text/cloud-config":
         header = "#cloud-config"
@@ -88,6 +91,8 @@ def notes_on_windows_user_data(user_data: str) -> list[str]:
             "write_files, users, groups, runcmd, hostname, timezone and ntp"
         )
         return [note] if ignored else []
+    if _POWERSHELL_SHEBANG.match(user_data):
+        return []
     if kind == "text/x-shellscript":
         program = "python" if re.match(r"#!\s*/usr/bin/env\s+python\s", user_data) else "bash"
         return [

@@ -122,6 +122,19 @@ def test_each_drawn_configuration_is_reached_and_leaves_an_empty_plan(cluster, t
     tofu.destroy()
 
 
+def test_a_password_reaches_the_vm_and_no_state(cluster, tofu):
+    windows = {"os": "windows", "firmware": "bios", "tpm": False, "rebuild": True}
+    assert "only a Windows guest" in tofu.fails(vm("dc", password="Horse-7"), command="plan")
+    tofu.apply(vm("dc", **windows, password="Horse-7", user_data="#ps1\r\nexit 0\r\n"))
+    assert show(cluster, "dc")["password_in_seed"]
+    cluster.first.run("vm", "edit", "dc", "--forget-password")
+    tofu.assert_empty_plan(vm("dc", **windows, password="Horse-8"))
+    tofu.apply(vm("dc", **windows, password="Horse-8", image="other"))
+    assert show(cluster, "dc")["password_in_seed"]
+    assert "Horse" not in (tofu.folder / "terraform.tfstate").read_text()
+    tofu.destroy()
+
+
 def test_a_device_leaves_the_middle_of_its_list_alone_and_drift_is_corrected(cluster, tofu):
     disks = [disk(name, f"{size}M") for size, name in enumerate("abc", 1)]
     nics = [nic("back"), nic("front"), nic("user")]

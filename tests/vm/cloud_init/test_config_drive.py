@@ -30,7 +30,9 @@ SCRIPT = "Set-Content C:\\made.txt 'yes'\nexit 1001\n"
 
 def windows(config_drive=True, **more):
     seed = cloud_init_seed_disk("id", "local", config_drive=config_drive)
-    return Vm(name="shop_dc-1", os="windows", memory_bytes=1, disks=(seed,), ssh_keys=(KEY,), **more)
+    return Vm(
+        name="shop_dc-1", os="windows", memory_bytes=1, disks=(seed,), ssh_keys=(KEY,), **more
+    )
 
 
 def lan(number, *addresses, **more):
@@ -172,6 +174,8 @@ def test_cloud_config_arrives_without_additions_and_unknown_keys_are_named(read)
 def test_linux_refuses_a_windows_script():
     with pytest.raises(VmInvalidError, match="--os windows"):
         check_user_data(f"#ps1\n{SCRIPT}")
+    for_linux = f"#!/usr/bin/pwsh\n{SCRIPT}"
+    assert check_user_data(check_any_user_data(for_linux, "setup.ps1")) == for_linux
 
 
 def test_a_stored_windows_vm_keeps_its_seed():
