@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import trio
 
+from novacron.system.system_calls import memfd_create
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu.command_line import Option, encode_compact_json, encode_qemu_key_values
 from novacron.vm.storage.block_nodes import DEVICE_DRIVER, FDSET_PREFIX
@@ -62,7 +63,7 @@ class InheritedDevices:
         self, options: Sequence[Option], node_name: str, content: bytes, first_number: int
     ) -> list[Option]:
         """Return *options* in which the raw node *node_name* has *content*, and no file on a disk."""
-        with open(os.memfd_create(node_name), "wb") as memory:
+        with open(memfd_create(node_name), "wb") as memory:
             memory.write(content)
             memory.flush()
             number = first_number + len(self.descriptors)
