@@ -46,7 +46,7 @@ def given_password(args: argparse.Namespace, client: NodeClient) -> dict[str, st
 
 
 def read_password_file(path: Path) -> str:
-    """Return the only line of a file, with any spaces around it. Raises ArgumentError."""
+    """Return the only line of a file. Raises ArgumentError."""
     try:
         content = read_file(path, "the password file")
     except ArgumentError as exc:
@@ -69,6 +69,12 @@ def _only_line(content: bytes, source: str) -> str:
                 "cannot read the password",
                 why="there are several lines" if lines else "there is none",
                 remedy="give only the password, on one line",
+            )
+        if lines[0] != lines[0].strip():  # as from `echo secret > file` in cmd.exe
+            raise VmInvalidError(
+                "cannot use the password",
+                why="it begins or ends with a space, which may not be meant",
+                remedy="remove the space, or type the password at the prompt of --password-file -",
             )
         check_password(lines[0])
     except VmInvalidError as exc:

@@ -18,13 +18,19 @@ PASSWORD = "Correct-Horse-7"
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("end", ["", "\n", "\r\n", "\r\n \r\n"])
 def test_the_file_is_read_however_it_was_saved(tmp_path, encoding, end):
-    (tmp_path / "file").write_bytes(f" Grüße 1 {end}".encode(encoding))
-    assert read_password_file(tmp_path / "file") == " Grüße 1 "
+    (tmp_path / "file").write_bytes(f"Grüße 1{end}".encode(encoding))
+    assert read_password_file(tmp_path / "file") == "Grüße 1"
 
 
 @pytest.mark.parametrize(
     ("content", "cause"),
-    [(None, "no such file"), (b"\n", "none"), (b"Horse\nb", "several"), (b"Horse\xfc", "UTF-8")],
+    [
+        (None, "no such file"),
+        (b"\n", "none"),
+        (b"Horse\nb", "several"),
+        (b"Horse\xfc", "UTF-8"),
+        (b"Horse \r\n", "ends with a space"),
+    ],
 )
 def test_an_error_names_the_cause_and_not_the_password(tmp_path, content, cause):
     path = tmp_path / ("file" if content else PASSWORD)
