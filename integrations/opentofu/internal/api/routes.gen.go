@@ -360,6 +360,7 @@ type PlanVmReplaceParams struct {
 	ExtraIsos        []string          `json:"extra_isos,omitzero"`
 	SSHKeys          []string          `json:"ssh_keys,omitzero"`
 	UserData         *string           `json:"user_data,omitzero"`
+	Password         *string           `json:"password,omitzero"`
 	Publish          []PublishedPort   `json:"publish,omitzero"`
 	Bridge           *string           `json:"bridge,omitzero"`
 	Nics             []NewNic          `json:"nics,omitzero"`
@@ -595,6 +596,7 @@ type VmCreateParams struct {
 	ExtraIsos        []string          `json:"extra_isos,omitzero"`
 	SSHKeys          []string          `json:"ssh_keys,omitzero"`
 	UserData         *string           `json:"user_data,omitzero"`
+	Password         *string           `json:"password,omitzero"`
 	Publish          []PublishedPort   `json:"publish,omitzero"`
 	Bridge           *string           `json:"bridge,omitzero"`
 	Nics             []NewNic          `json:"nics,omitzero"`
@@ -715,6 +717,7 @@ type VmEditParams struct {
 	Name             *string           `json:"name,omitzero"`
 	Publish          []PublishedPort   `json:"publish,omitzero"`
 	Eject            *bool             `json:"eject,omitzero"`
+	ForgetPassword   *bool             `json:"forget_password,omitzero"`
 	HostLoopback     *bool             `json:"host_loopback,omitzero"`
 }
 
@@ -822,6 +825,7 @@ type VmRebuildParams struct {
 	Append    *string  `json:"append,omitzero"`
 	SSHKeys   []string `json:"ssh_keys,omitzero"`
 	UserData  *string  `json:"user_data,omitzero"`
+	Password  *string  `json:"password,omitzero"`
 	Force     *bool    `json:"force,omitzero"`
 	Timeout   *float64 `json:"timeout,omitzero"`
 }

@@ -501,17 +501,18 @@ type ImportCancellation struct {
 }
 
 type LiveImportView struct {
-	Source              string   `json:"source"`
-	VM                  string   `json:"vm"`
-	Trial               bool     `json:"trial"`
-	Disks               []string `json:"disks"`
-	Percent             int64    `json:"percent"`
-	CopiedBytes         int64    `json:"copied_bytes"`
-	LimitBytesPerSecond int64    `json:"limit_bytes_per_second"`
-	WrittenBytes        *int64   `json:"written_bytes"`
-	Problem             string   `json:"problem"`
-	Halted              string   `json:"halted"`
-	Remedy              string   `json:"remedy"`
+	Source              string        `json:"source"`
+	VM                  string        `json:"vm"`
+	Trial               bool          `json:"trial"`
+	Disks               []string      `json:"disks"`
+	Percent             int64         `json:"percent"`
+	CopiedBytes         int64         `json:"copied_bytes"`
+	LimitBytesPerSecond int64         `json:"limit_bytes_per_second"`
+	WrittenBytes        *int64        `json:"written_bytes"`
+	Problem             string        `json:"problem"`
+	Halted              string        `json:"halted"`
+	Remedy              string        `json:"remedy"`
+	TrialNetwork        *TrialNetwork `json:"trial_network,omitzero"`
 }
 
 type LiveRestoreView struct {
@@ -647,6 +648,7 @@ type NicView struct {
 	ImposedBitsPerSecond *int64   `json:"imposed_bits_per_second,omitzero"`
 	Trunk                *string  `json:"trunk,omitzero"`
 	HostLoopback         *bool    `json:"host_loopback,omitzero"`
+	Isolated             *bool    `json:"isolated,omitzero"`
 	Publishes            *bool    `json:"publishes,omitzero"`
 	ManagedBy            *string  `json:"managed_by,omitzero"`
 	KeptAddress          *string  `json:"kept_address,omitzero"`
@@ -1254,6 +1256,28 @@ type TrashSummary struct {
 	ExpiresAt float64  `json:"expires_at"`
 }
 
+type TrialInterface struct {
+	GuestName string   `json:"guest_name"`
+	Addresses []string `json:"addresses"`
+}
+
+type TrialNetwork struct {
+	Settled         bool             `json:"settled"`
+	Agent           bool             `json:"agent"`
+	Nics            []TrialNic       `json:"nics"`
+	OtherInterfaces []TrialInterface `json:"other_interfaces"`
+}
+
+type TrialNic struct {
+	Name          string   `json:"name"`
+	MAC           string   `json:"mac"`
+	GuestName     *string  `json:"guest_name"`
+	Addresses     []string `json:"addresses"`
+	AddressesFrom *string  `json:"addresses_from"`
+	AsksDhcp      bool     `json:"asks_dhcp"`
+	Warning       string   `json:"warning"`
+}
+
 type TypedResult struct {
 	BackupApply       *SnapshotRestoreResult `json:"backup_apply,omitzero"`
 	BackupAttach      *BackupAttachResult    `json:"backup_attach,omitzero"`
@@ -1484,6 +1508,8 @@ type Vm struct {
 	CPUWarning             *string             `json:"cpu_warning,omitzero"`
 	SecureBootCertificates []string            `json:"secure_boot_certificates,omitzero"`
 	SecureBootWarning      *string             `json:"secure_boot_warning,omitzero"`
+	ConfigDrive            *bool               `json:"config_drive,omitzero"`
+	PasswordInSeed         *bool               `json:"password_in_seed,omitzero"`
 	EjectionWarning        *string             `json:"ejection_warning,omitzero"`
 	IoThreadsWarning       *string             `json:"io_threads_warning,omitzero"`
 	NumaNode               *int64              `json:"numa_node,omitzero"`
