@@ -186,7 +186,8 @@ def live_import_view(
     if not disks or (origin := vm.importing) is None:
         return None
     first = reached or disks[0][1]
-    if first.data_bytes and first.copied_bytes <= first.data_bytes:
+    # A disk without holes may still be mostly zeros, which are not copied.
+    if first.data_bytes and first.copied_bytes <= first.data_bytes < first.size_bytes:
         percent = 100 * first.copied_bytes // first.data_bytes
     else:
         percent = 100 * first.position_bytes // max(1, first.size_bytes)

@@ -6,6 +6,7 @@ of the guest queues behind them, so they are few and small while the guest waits
 
 from __future__ import annotations
 
+import logging
 import math
 from collections import deque
 from pathlib import Path
@@ -13,13 +14,17 @@ from typing import Final
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.units import KIB, MIB
+from novacron.vm.live import source_scan
 from novacron.vm.live.sparse_copy import SparseCopy, check_copied
 from novacron.vm.spec import Disk, SourceExport
-from novacron.vm.storage import disk_ranges, nbd
+from novacron.vm.storage import backup_chains, disk_ranges, nbd
 from novacron.vm.storage.disk_ranges import Range
 from novacron.vm.storage.table_cache import CLUSTER_BYTES
+
+log = logging.getLogger("novacron.vm")
 
 CHECKPOINT_SECONDS = 30.0
 """A killed node or QEMU repeats at most so much of the copy."""
@@ -27,6 +32,7 @@ DETAIL_BYTES: Final = 16 * MIB
 """QEMU asks the source about each extent in turn, so a fragmented range is mapped in such steps."""
 BURST_SECONDS: Final = 0.25  # of the rate limit, which makes up for the pause between two slices
 LIMITED_REQUESTS_PER_SECOND: Final = 8
+MIN_SCAN_WAIT_SECONDS: Final = 0.25
 
 
 class Pace(Record):
@@ -46,6 +52,8 @@ class RemoteCopy(SparseCopy):
 
     def __init__(self, directory: Path, disk: Disk, export: SourceExport) -> None:
         super().__init__(directory, disk)
+        self._export = directory / backup_chains.import_socket(disk)
+        self._has_warned = False
         self.pace = FULL_PACE
         self._limit_bytes_per_second = 0
         self.durable = export
@@ -102,7 +110,7 @@ class RemoteCopy(SparseCopy):
         under_way = 0
         while self._data or self._mapped_bytes < size_bytes:
             if not self._data:
-                await self._map_next(source, size_bytes)
+                await self._map_next(until, source, size_bytes)
             elif under_way >= self.pace.requests:
                 await target.wait_copied()
                 under_way -= 1
@@ -133,11 +141,14 @@ class RemoteCopy(SparseCopy):
             self._next_request_at = earliest + (end - start) / limit
         return start, end
 
-    async def _map_next(self, source: nbd.Export, size_bytes: int) -> None:
+    async def _map_next(self, until: float, source: nbd.Export, size_bytes: int) -> None:
         """Find out where the data of the next part of the disk is, in whole clusters."""
         start, left_bytes = self._mapped_bytes, size_bytes - self._mapped_bytes
         extents = [await source.first_extent(start, min(disk_ranges.WINDOW_BYTES, left_bytes))]
-        if extents[0].length < min(DETAIL_BYTES, left_bytes):
+        is_short = extents[0].length < min(DETAIL_BYTES, left_bytes)
+        if (is_short or not extents[0].flags & nbd.ZERO) and await self._scan(until, size_bytes):
+            return
+        if is_short:
             extents = await source.extents(start, min(DETAIL_BYTES, left_bytes))
         end = extents[-1].offset + extents[-1].length
         # The rest of a cluster may hold data, so the next part begins with that cluster.
@@ -148,6 +159,26 @@ class RemoteCopy(SparseCopy):
             if not one.flags & nbd.ZERO
         )
         self._data.extend(disk_ranges.intersection(clusters, [(start, end)]))
+
+    async def _scan(self, until: float, size_bytes: int) -> bool:
+        """Take the next part's data from the source's scan; return False if the disk has none.
+
+        The scan may outlast this slice, and the next one then asks again.
+        """
+        start = self._mapped_bytes
+        with stalls.move_on_after(max(until - trio.current_time(), MIN_SCAN_WAIT_SECONDS)):
+            if (window := await source_scan.window_at(self._export, start)) is None:
+                return False
+            if window.problem and not self._has_warned:
+                self._has_warned = True
+                log.warning(
+                    "the source cannot scan disk %s for zeros, so they cross the link: %s",
+                    self.disk.name,
+                    window.problem,
+                )
+            self._mapped_bytes = end = min(window.end, size_bytes)
+            self._data.extend(disk_ranges.intersection(window.data, [(start, end)]))
+        return True
 
 
 def _cluster_end(offset: int) -> int:

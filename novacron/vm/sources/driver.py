@@ -90,7 +90,8 @@ class Driver(Protocol):
         the disk's recorded size, and reports holes where the source does. The sockets' directories
         must exist, and their paths may have any length. A socket replaces a stale one, has mode
         0666 so that its directory decides who may read, and is removed at the end, when its
-        clients are disconnected too.
+        clients are disconnected too. If the source can find a disk's zeros only by reading it,
+        ``source_scan.window_at`` tells them.
 
         When the link breaks or a server ends, the block is cancelled, and SourceUnreachableError
         or SourceError is raised, never in an exception group.

@@ -22,6 +22,7 @@ from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.system import unix_sockets
 from novacron.vm.errors import VmError, VmUnavailableError
+from novacron.vm.sources import zero_scan
 from novacron.vm.sources.errors import SourceUnreachableError
 from novacron.vm.sources.images import Locator
 from novacron.vm.sources.login_errors import last_words
@@ -71,14 +72,29 @@ async def read_image(shell: Shell, disk: SourceDisk) -> bytes:
 @contextlib.asynccontextmanager
 async def serve(shell: Shell, sockets: Mapping[Path, SourceDisk]) -> AsyncIterator[None]:
     """See ``Driver.serve``."""
-    async with _served(shell, sockets, beside_writer=False) as (servers, exports):
+    async with contextlib.AsyncExitStack() as stack:
+        try:
+            # These come first and go last: a copy that finds none takes the disk's zeros for data.
+            listeners = {
+                number: (stack.enter_context(zero_scan.listening(socket)), disk)
+                for number, (socket, disk) in enumerate(sockets.items())
+                if zero_scan.is_needed(disk)
+            }
+        except OSError as exc:
+            raise _local_error(exc) from exc
+        served = _served(shell, sockets, beside_writer=False)
+        servers, exports = await stack.enter_async_context(served)
+        scans = (
+            partial(zero_scan.Scanner(shell, servers.socket(number), disk.size_bytes).serve, one)
+            for number, (one, disk) in listeners.items()
+        )
 
         async def closed(disk: SourceDisk, export: Export) -> VmError:
             await export.wait_until_closed()
             return await shell.broken_or(shell.failure(_WHAT, f"qemu-nbd for {_name(disk)} ended"))
 
         watches = (partial(closed, *pair) for pair in zip(sockets.values(), exports, strict=True))
-        async with ended_by(shell.wait_until_broken, servers.keep_alive, *watches):
+        async with ended_by(shell.wait_until_broken, servers.keep_alive, *watches, *scans):
             yield
 
 
@@ -165,7 +181,7 @@ async def _served(
         )
         stack.push_async_callback(servers.stop)
         with shell.deadline(_WHAT, START_SECONDS):
-            directory = await servers.wait_until_listening(word)
+            await servers.wait_until_listening(word)
         exports, names = [], []
         try:
             for number, (socket, disk) in enumerate(sockets.items()):
@@ -174,7 +190,7 @@ async def _served(
                 unchecked, name = f"{here}/.source-{number}", Path(here, socket.name)
                 stack.callback(_remove, name)
                 await stack.enter_async_context(
-                    _forwarded(shell, unchecked, f"{directory}/{number}")
+                    _forwarded(shell, unchecked, servers.socket(number))
                 )
                 exports.append(await servers.connect(Path(unchecked), disk, stack))
                 names.append((unchecked, name))
@@ -208,17 +224,21 @@ class _Servers:
     def __init__(self, shell: Shell, program: Program) -> None:
         self._shell = shell
         self._program = program
-        self._word = ""
+        self._word = self._directory = ""
         self._errors: str | None = None
 
-    async def wait_until_listening(self, word: str) -> str:
-        """Return the directory of their sockets."""
+    def socket(self, number: int) -> str:
+        """Return the path at the source on which a server listens."""
+        return f"{self._directory}/{number}"
+
+    async def wait_until_listening(self, word: str) -> None:
         self._word, output = word, b""
         while len(output) < MAX_NOISE_BYTES and (piece := await self._program.receive()):
             output += piece
             # The path becomes part of an option of ssh.
             if found := re.search(rb"%b (/[\w./-]{1,90})\n" % word.encode(), output):
-                return found[1].decode()
+                self._directory = found[1].decode()
+                return
             if re.search(rb"%b .*\n" % word.encode(), output):
                 raise self._shell.failure(_WHAT, "TMPDIR is no short and plain path")
         raise await self._failure("qemu-nbd did not start")

@@ -8,6 +8,7 @@ Unlike VMFS, the datastore lets SFTP read the flat file of a running VM.
 
 import contextlib
 import inspect
+import itertools
 import json
 import os
 import re
@@ -300,25 +301,42 @@ def version(*options):
     return "VMware ESXi 8.0.3 build-24022510\n"
 
 
-def map_blocks(option, descriptor):
-    """Print what ``vmkfstools -t0`` does: the runs of VMFS's blocks that a thin disk has and lacks."""
-    assert option == "-t0"
-    with flat_of(Path(descriptor)).open("rb") as flat:
-        size, position = flat.seek(0, os.SEEK_END), 0
-        lines = [f"Mapping for file {descriptor} ({size} bytes in size):\n"]
+def written_blocks(flat, size):
+    """Yield the offsets of the blocks that the file system has data for."""
+    position = 0
+    with contextlib.suppress(OSError):  # No data follows.
         while position < size:
-            data = size
-            with contextlib.suppress(OSError):
-                data = flat.seek(position, os.SEEK_DATA) // BLOCK_BYTES * BLOCK_BYTES
-            end, kind = data, "NOMP -- "
-            if data == position:
-                hole = flat.seek(flat.seek(position, os.SEEK_DATA), os.SEEK_HOLE)
-                end = min(size, hole + -hole % BLOCK_BYTES)
-                kind = f"VMFS -- LVID:{DATASTORE_BY_UUID.name}/{DATASTORE_BY_UUID.name}/1"
-            length = end - position
-            lines.append(f"[{position:12}:{length:12}] --> [{kind}:({0:12} -->{length:12})]\n")
-            position = end
-    return "".join(lines)
+            start = flat.seek(position, os.SEEK_DATA)
+            end = flat.seek(start, os.SEEK_HOLE)
+            yield from range(start - start % BLOCK_BYTES, end, BLOCK_BYTES)
+            position = end + -end % BLOCK_BYTES
+
+
+def map_blocks(option, descriptor):
+    """Print what ``vmkfstools -t0`` does: the runs of VMFS's blocks that were written, and the rest.
+
+    A thin disk lacks the rest. A flat file that has all its space is lazy-zeroed, and has it as "Z-".
+    """
+    assert option == "-t0"
+    volume = f"LVID:{DATASTORE_BY_UUID.name}/{DATASTORE_BY_UUID.name}/1"
+    with flat_of(Path(descriptor)).open("rb") as flat:
+        size = flat.seek(0, os.SEEK_END)
+        is_lazy = os.fstat(flat.fileno()).st_blocks * 512 >= size
+        unwritten, runs = f"VMFS Z- {volume}" if is_lazy else "NOMP -- ", []
+        for start in written_blocks(flat, size):
+            # The file system also calls those parts of reserved space data that have been read.
+            if is_lazy and os.pread(flat.fileno(), BLOCK_BYTES, start) == bytes(BLOCK_BYTES):
+                continue
+            first = runs.pop()[0] if runs and runs[-1][1] == start else start
+            runs.append((first, min(size, start + BLOCK_BYTES)))
+    lines = [f"Mapping for file {descriptor} ({size} bytes in size):\n"]
+    borders = [0, *itertools.chain(*runs), size]
+    kinds = itertools.cycle((unwritten, f"VMFS -- {volume}"))
+    for (start, end), kind in zip(itertools.pairwise(borders), kinds, strict=False):
+        if end > start:
+            at, length = 0 if kind.startswith("NOMP") else 1024 * BLOCK_BYTES + start, end - start
+            lines.append(f"[{start:12}:{length:12}] --> [{kind}:({at:12} -->{at + length:13})]\n")
+    return "".join(lines) + "\n"
 
 
 def list_port_groups(*words):

@@ -199,6 +199,13 @@ class EsxiHost(StandInHost):
     def configure_sshd(self, **more: str) -> None:
         super().configure_sshd(**_ESXI_SSHD | more)
 
+    def make_lazy_zeroed(self, id: str) -> None:
+        """Give the VM's flat files all their space, without writing to it."""
+        for flat in self._files[id]:
+            run(["fallocate", "--length", str(flat.stat().st_size), str(flat)])
+            descriptor = flat.with_name(flat.name.replace("-flat", ""))
+            descriptor.write_text(descriptor.read_text().replace('ddb.thinProvisioned = "1"\n', ""))
+
     def vmx_file(self, id: str) -> Path:
         return self._vmx[id]
 

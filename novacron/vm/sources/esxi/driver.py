@@ -161,7 +161,12 @@ class Esxi:
             raise self._not_found(what)
         inspection = await self._inspect(vms[0], await self._startup(id, what), what)
         [vm] = await self._with_vlans([inspection.vm], what)
-        return inspection._replace(vm=vm)
+        # A listing does without this, since a map may take long.
+        disks = [
+            await serving.with_data_measured(self._shell, disk, is_locked=vm.state == "running")
+            for disk in inspection.disks
+        ]
+        return inspection._replace(vm=vm, disks=tuple(disks))
 
     async def _inspect(self, found: _Vm, startup: Startup, what: str) -> Inspection:
         vm = await trio.to_thread.run_sync(_describe, found, startup)

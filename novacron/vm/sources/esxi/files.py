@@ -28,7 +28,7 @@ _UNITS: Final = {
     "ide": range(2),
 }
 _EXTENT: Final = re.compile(r'(?m)^(?:RW|RDONLY|NOACCESS) +([0-9]{1,15}) +(\w+)(?: +"(.*)")?(.*)')
-_MAPPED: Final = re.compile(r"(?m)^\[ *([0-9]{1,19}): *([0-9]{1,19})\] --> \[(\w+) ")
+_MAPPED: Final = re.compile(r"(?m)^\[ *([0-9]{1,19}): *([0-9]{1,19})\] --> \[(\w+) (\S*)")
 _MOVE: Final = "migrate the VM's storage to a VMFS or NFS datastore, or export it as an OVF"
 
 
@@ -127,14 +127,16 @@ def read_holes(mapping: str, size_bytes: int) -> list[int]:
     """Return the starts and ends of the holes that ``vmkfstools -t0`` lists.
 
     A false hole would lose data. So there are none unless the list covers the disk exactly and shows
-    blocks of VMFS too, and only what has no block counts.
+    blocks of VMFS too. Only what has no block counts, and blocks that VMFS has yet to zero, which
+    are those of a lazy-zeroed disk that were never written.
     """
     borders: list[int] = []
     position, kinds = 0, set()
-    for start, length, kind in (found.groups() for found in _MAPPED.finditer(mapping)):
+    for start, length, kind, flags in (found.groups() for found in _MAPPED.finditer(mapping)):
         if int(start) != position or not int(length):
             return []
-        if (kind == "NOMP") != (len(borders) % 2 == 1):
+        is_hole = kind == "NOMP" or (kind, flags) == ("VMFS", "Z-")
+        if is_hole != (len(borders) % 2 == 1):
             borders.append(position)
         position += int(length)
         kinds.add(kind)

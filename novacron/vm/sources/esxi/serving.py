@@ -60,6 +60,20 @@ async def serve(shell: Shell, sockets: Mapping[Path, SourceDisk]) -> AsyncIterat
                 socket.unlink()
 
 
+async def with_data_measured(shell: Shell, disk: SourceDisk, *, is_locked: bool) -> SourceDisk:
+    """Return *disk* with the size of its data, of which the space of a thick disk says nothing.
+
+    That size is unknown while the disk *is_locked* by its VM, since vmkfstools must open it.
+    """
+    if disk.allocated_bytes != disk.size_bytes:
+        return disk
+    if is_locked:
+        return disk.model_copy(update={"allocated_bytes": None})
+    borders = await _holes(shell, disk)
+    hole_bytes = sum(borders[1::2]) - sum(borders[::2])
+    return disk.model_copy(update={"allocated_bytes": disk.size_bytes - hole_bytes})
+
+
 def _server(shell: Shell) -> contextlib.AbstractAsyncContextManager[Program]:
     python = [sys.executable, "-I", "-S", "-c", _MAIN, str(Path(novacron.__file__).parents[1])]
     return running([*python, *shell.subsystem_command("sftp")])

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from bench.lab.netns import run
 from bench.vm.boot_sector import BOOT_SECTOR, HAS_READ
 from novacron.api.operations import response_models
 from novacron.orchestration.frame.requests import DeleteVm, OfVm, StopVm
@@ -96,7 +97,7 @@ async def test_a_guest_writes_while_only_the_data_of_its_disks_is_copied(
     scattered = {5 * GIB + number * 200 * KIB: os.urandom(4 * KIB) for number in range(8)}
     data = {MIB: os.urandom(3 * MIB), **scattered, TIB - 512: b"\x09" * 512}
     root, expected_root = twin_disks(tmp_path, "root", TIB, data)
-    # A fully allocated file reports no holes.
+    # A fully allocated file reports no holes, so the source scans it.
     filled = {0: bytes(24 * MIB), 9 * MIB: b"\x05" * KIB}
     second, expected = (
         make_disk(tmp_path / name, 24 * MIB, data=filled, boot=False) for name in ("data", "copy")
@@ -128,13 +129,41 @@ async def test_a_guest_writes_while_only_the_data_of_its_disks_is_copied(
         await copied(a)
         assert_same(a, expected_root, expected)
         assert a.owner.calls == ["copied shop"]
-        assert 27 * MIB < sum(length for _, length in requested) < 29 * MIB
+        assert 3 * MIB < sum(length for _, length in requested) < 4 * MIB
         used = [disk_path(a, one).stat().st_blocks * 512 for one in a.inventory.vms[id].disks]
         assert (used[0] < 6 * MIB, used[1] < 2 * MIB) == (True, True), used
         assert (await a.vms.view(id_of(a, "db")))["live_import"] is None
         await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="late"))
         await until(lambda: not source.processes("qemu-nbd"), "the end of the source's servers")
     assert (root.read_bytes(), second.read_bytes()) == before
+
+
+async def test_a_volume_is_scanned_at_the_source_while_its_guest_uses_it(
+    host, source, tmp_path, requested
+):
+    size, go = 200 * MIB + 512, tmp_path / "go"
+    data = {32 * MIB - 1: b"ab", 100 * MIB + 511: b"c", size - 1: b"d"}
+    file, expected = (make_disk(tmp_path / name, size, data=data) for name in ("a", "expected"))
+    device = Path(run(["losetup", "--find", "--show", "--read-only", str(file)]).strip())
+    held = f'[ $1 = convert ] && until [ -e {go} ]; do sleep 0.05; done; exec $real "$@"'
+    try:
+        async with importing_node(host, source.address()) as a:
+            with source.replaced("qemu-img", held):
+                await import_vm(a, source.define("shop", [device]))
+                await until(lambda: [*source.path("/run/tmp").glob("*-scan.*")], "the first scan")
+                # The rest of each cluster comes from the source, whose scan has not moved.
+                for offset in (100 * MIB + KIB, 150 * MIB):
+                    await write(a, command := f"write -qP 7 {offset} 512")
+                    await trio.run_process(["qemu-io", "-fraw", "-c", command, expected])
+                assert (progress(a)["percent"], progress(a)["problem"], requested) == (0, "", [])
+                source.link.reset()
+                go.touch()
+                await copied(a)
+        assert_same(a, expected)
+        assert sum(length for _, length in set(requested)) == 4 * 64 * KIB + 512
+    finally:
+        go.touch()
+        run(["losetup", "--detach", str(device)])
 
 
 async def test_a_killed_node_and_qemu_resume_at_the_recorded_position(

@@ -17,6 +17,7 @@ from novacron.vm.sources.esxi.files import Locator, Vmx
 from novacron.vm.sources.qemu_nbd import open_export
 from tests.vm.sources.contract import HOLDER, SHUTDOWN_SECONDS, DriverContract, small_disk
 from tests.vm.sources.exports import data_bytes, equals
+from tests.vm.sources.lab import make_disk
 from tests.vm.sources.stand_in_lab import EsxiHost
 
 pytestmark = [pytest.mark.slow, pytest.mark.root("runs sshd in namespaces")]
@@ -177,6 +178,17 @@ async def test_a_write_from_another_host_shows_in_the_content_id(source, driver,
     descriptor = source.vmx_file(id).with_name("disk0.vmdk")
     descriptor.write_text(descriptor.read_text().replace("CID=fffffffe", "CID=0a1b2c3d"))
     assert "has been written to" in await driver.changes(id, mark)
+
+
+async def test_only_the_written_blocks_of_a_lazy_zeroed_disk_count(source, driver, tmp_path):
+    disk = make_disk(tmp_path / "a", 64 * MIB, data={9 * MIB - 1: b"ab", 64 * MIB - 1: b"c"})
+    source.make_lazy_zeroed(id := source.define("shop", [disk]))
+    [found] = (await driver.inspect(id)).disks
+    async with driver.serve({tmp_path / "socket": found}):
+        assert await equals(tmp_path / "socket", disk)
+        assert await data_bytes(tmp_path / "socket") == found.allocated_bytes == 4 * MIB
+    await driver.start(id)
+    assert (await driver.inspect(id)).disks[0].allocated_bytes is None
 
 
 async def test_a_disk_without_a_map_is_served_whole(source, driver, disk, tmp_path):
