@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import itertools
+import json
 import os
 import re
 import shlex
@@ -235,6 +236,11 @@ class Veth:
     def _set_qdisc(self, end: Namespace, qdisc: str) -> None:
         where = ["qdisc", "replace", "dev", self.device, "root"]
         run(["tc", "-n", end.name, *where, *qdisc.split()])
+
+    def carried_bytes(self) -> int:
+        """Return what has crossed it in both directions, with all headers, as the kernel counts."""
+        [link] = json.loads(self.a.run(["ip", "-json", "-stats", "link", "show", self.device]))
+        return sum(int(link["stats64"][direction]["bytes"]) for direction in ("rx", "tx"))
 
     def remove_rate_limit(self) -> None:
         for end in (self.a, self.b):

@@ -40,12 +40,15 @@ class Cable:
         else:
             self._veth.remove_rate_limit()
 
+    def carried_bytes(self) -> int:
+        return self._veth.carried_bytes()
+
     def close(self) -> None:
         pass
 
 
 class Relay:
-    """A port on the test's own loopback that leads to the source. Its methods are those of Cable."""
+    """A port on the test's own loopback that leads to the source. It can be disturbed like a Cable."""
 
     host = "127.0.0.1"
 

@@ -38,7 +38,7 @@ class NodeSpec:
     module: tuple[str, ...] = ("novacron.boot",)
     """The module or Python file to run, followed by its leading arguments."""
     checkout: Path = ROOT
-    """Another checkout needs its own ``.venv``."""
+    """Another checkout runs in its own ``.venv``, or without one in this environment."""
 
     @property
     def ports(self) -> dict[str, int]:
@@ -83,7 +83,8 @@ class LabNode:
             **site.settings,
         }
         self._ready_file = root / "ready.json"
-        python = sys.executable if site.checkout == ROOT else f"{site.checkout}/.venv/bin/python"
+        own = site.checkout / ".venv/bin/python"
+        python = str(own) if site.checkout != ROOT and own.exists() else sys.executable
         command = [python, "-P" if site.module[0].endswith(".py") else "-m", *site.module]
         command += ["--config", str(root / "node.json")]
         command += ["--ready-file", str(self._ready_file)]

@@ -10,7 +10,12 @@ The case `live` imports a running VM from libvirt over a link of 1 Gbit/s, with 
 a sparse disk. `live_downtime_to_reboot` is the time from the guest's last answer at the source to
 its first here, over the same for a reboot in place. `live_copy_to_convert` is the time from the
 start of QEMU here to the end of the copy, while the guest boots, over that of `qemu-img convert`
-from `qemu-nbd` through ssh. Both copies are flushed, and compared with the original.
+from `qemu-nbd` through ssh. Both copies are flushed, and compared with the original. Release
+290191266 makes the same imports in turns with this checkout; it is built from git once.
+
+The case `sparse` imports three mostly empty disks: a lazy-zeroed one from the stand-in for ESXi, and
+a block device and a Ceph clone from libvirt. `sparse_bytes_to_data` is the worst ratio of the bytes
+that the kernel counts on the link to the disk's data. It does not depend on the machine's load.
 """
 
 from __future__ import annotations
@@ -26,13 +31,13 @@ from typing import Any
 from bench.harness import BenchError, print_progress, python_command
 from bench.lab.netns import Lab, LabError
 from bench.nodes.lab_nodes import LabNode, NodeSpec, start_nodes
-from bench.vm import live_import
+from bench.vm import live_import, sparse_import
 from bench.vm.backup import peak_memory_mib
 from bench.vm.migration.scale import library_blocks, write_sparse_disk
 from novacron.units import MIB
 
 REACH = 1.2
-LIVE = "live"
+LIVE, SPARSE = "live", "sparse"
 TIMEOUT_SECONDS = 3600
 _TO = "qemu-img convert -f raw disk.raw -O"
 CASES = {
@@ -52,13 +57,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--data", type=int, default=128, help="MiB on a half-full disk (default: %(default)s)"
     )
     parser.add_argument(
-        "--case", action="append", choices=[*CASES, LIVE], help="repeatable (default: all)"
+        "--case", action="append", choices=[*CASES, LIVE, SPARSE], help="repeatable (default: all)"
     )
     parser.add_argument(
         "--live-disk", type=int, default=1024, help="GiB of that case's disk (default: %(default)s)"
     )
     parser.add_argument(
         "--live-data", type=int, default=2048, help="MiB of data on it (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--sparse-data",
+        type=int,
+        default=512,
+        help="MiB of data on each disk of the case sparse, which is 16 times as large (default: %(default)s)",
     )
 
 
@@ -115,15 +126,19 @@ def _measure_files(args: argparse.Namespace, names: list[str]) -> dict[str, Any]
 
 
 def measure(args: argparse.Namespace) -> dict[str, Any]:
-    if args.runs < 1 or min(args.data, args.live_data) < 32:
-        raise BenchError("--runs must be at least 1, and --data and --live-data at least 32")
-    chosen = args.case or [*CASES, LIVE]
+    if args.runs < 1 or min(args.data, args.live_data, args.sparse_data) < 32:
+        raise BenchError(
+            "--runs must be at least 1, and --data, --live-data and --sparse-data at least 32"
+        )
+    chosen = args.case or [*CASES, LIVE, SPARSE]
     result: dict[str, Any] = {"cases": {}, "runs": args.runs}
     try:
-        if files := [one for one in chosen if one != LIVE]:
+        if files := [one for one in chosen if one in CASES]:
             result |= _measure_files(args, files)
         if LIVE in chosen:
             result |= live_import.measure(args.runs, args.live_disk, args.live_data)
+        if SPARSE in chosen:
+            result |= sparse_import.measure(args.sparse_data)
     except LabError as exc:
         raise BenchError(str(exc)) from exc
     return result
@@ -138,7 +153,11 @@ def as_text(result: dict[str, Any]) -> str:
     ]
     if lines:
         lines.append(f"the node's peak memory grew by {result['node_growth_mib']:.0f} MiB")
-    return "\n".join([*lines, *(live_import.as_lines(result) if LIVE in result else ())])
+    if LIVE in result:
+        lines += live_import.as_lines(result)
+    if SPARSE in result:
+        lines += sparse_import.as_lines(result)
+    return "\n".join(lines)
 
 
 def plot(result: dict[str, Any], path: Path) -> None:
