@@ -160,7 +160,8 @@ async def test_a_volume_is_scanned_at_the_source_while_its_guest_uses_it(
                 go.touch()
                 await copied(a)
         assert_same(a, expected)
-        assert sum(length for _, length in set(requested)) == 4 * 64 * KIB + 512
+        clusters = [(at, 64 * KIB) for at in (0, 32 * MIB - 64 * KIB, 32 * MIB, 100 * MIB)]
+        assert sorted(set(requested)) == [*clusters, (200 * MIB, 512)]
     finally:
         go.touch()
         run(["losetup", "--detach", str(device)])
