@@ -160,8 +160,11 @@ async def test_a_volume_is_scanned_at_the_source_while_its_guest_uses_it(
                 go.touch()
                 await copied(a)
         assert_same(a, expected)
-        clusters = [(at, 64 * KIB) for at in (0, 32 * MIB - 64 * KIB, 32 * MIB, 100 * MIB)]
-        assert sorted(set(requested)) == [*clusters, (200 * MIB, 512)]
+        # After a broken link, clusters may be requested again, in other pieces.
+        clusters = {
+            at for start, count in requested for at in range(start, start + count, 64 * KIB)
+        }
+        assert clusters == {0, 32 * MIB - 64 * KIB, 32 * MIB, 100 * MIB, 200 * MIB}
     finally:
         go.touch()
         run(["losetup", "--detach", str(device)])
