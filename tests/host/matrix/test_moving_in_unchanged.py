@@ -160,7 +160,8 @@ def origins(site: Site, hosts: list[Host], client: Namespace) -> Iterator[dict[S
             memory="512",
             bios="ovmf",
             machine="q35",
-            boot="order=scsi0;scsi1",
+            # OVMF shows GRUB only the disks that are in the boot order.
+            boot="order=scsi0;scsi1;scsi2",
             efidisk0=f"{proxmox.host.volume('vault-efi', variables)},efitype=4m,pre-enrolled-keys=0",
         )
         wait_for_answers(client)
@@ -195,9 +196,10 @@ def test_they_migrate(hosts: list[Host], client: Namespace) -> None:
 
 def test_they_fail_over(site: Site, hosts: list[Host], client: Namespace) -> None:
     first, _, lost = hosts
-    booted = [boot_id(lost, server.name) for server in SERVERS]
     for server in SERVERS:
         first.novacron(f"vm edit {server.name} --on-node-loss restart")
+        first.novacron(f"vm restart {server.name}")  # from which the setting applies
+    booted = check_unchanged(lost, client)
     site.wait_for_voters()
     lost.cut_power()
     assert not set(check_unchanged(first, client)) & set(booted)
