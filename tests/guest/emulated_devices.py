@@ -51,7 +51,9 @@ DRIVERS = (
     "sr_mod",
     "e1000e",
 )
-LABELS = f"for cd in /dev/sr?; do dd if=$cd bs=1 skip={LABEL_OFFSET} count=1; echo; done 2>/dev/null | sort | tr -d '\\n'"
+ALL_LABELS = f"for cd in /dev/sr?; do dd if=$cd bs=1 skip={LABEL_OFFSET} count=8 | tr -d '\\0'; echo; done 2>/dev/null"
+LABELS = f"{ALL_LABELS} | grep -v config-2 | sort | tr -d '\\n'"
+SEED = f"{ALL_LABELS} | grep config-2"
 DRIVER = "basename $(readlink /sys/class/net/eth0/device/driver)"
 PING = "ping -c 1 -W 1 10.0.2.2 >/dev/null && echo yes"
 WRITER = """
@@ -122,7 +124,7 @@ async def test_a_guest_keeps_its_devices_through_every_operation(
         await prints(a, "ls /sys/class/net", "lo")
         await do(a, a.nics.add, AddNic(vm="web", network="user"))
         await prints(a, PING, "yes")
-        for name, device in (("virtio", "vdb"), ("scsi", "sdb")):
+        for name, device in (("virtio", "vda"), ("scsi", "sdb")):
             await do(a, a.disks.add, AddDisk(vm="web", name=name, bus=name, size_bytes=MIB))
             await prints(a, f"cat /sys/block/{device}/size", "2048")
 
@@ -136,10 +138,11 @@ async def test_a_guest_keeps_its_devices_through_every_operation(
         assert await limits(b, "web") == (500, 0)
         await prints(b, "touch /tmp/stop; cat /tmp/verdict", "intact")
         await prints(b, LABELS, "ade")
+        await prints(b, SEED, "config-2")
         await prints(b, PING, "yes")
         for name in ("virtio", "scsi"):
             await do(b, b.disks.remove, RemoveDisk(vm="web", disk=name))
-        await prints(b, "ls /sys/block | grep -v sr | xargs", "sda vda")
+        await prints(b, "ls /sys/block | grep -v sr | xargs", "sda")
 
         await do(b, b.clones.clone, CloneVm(vm="web", name="copy"))
         await do(b, b.commands.stop, StopVm(vm="web"))
@@ -153,6 +156,7 @@ async def test_a_guest_keeps_its_devices_through_every_operation(
         await answering(a, "new")
         await prints(a, "head -c 5 /dev/sda", "first", "new")
         await prints(a, LABELS, "ade", "new")
+        await prints(a, SEED, "config-2", "new")
 
         virtio = {"*": "virtio"}
         await b.vms.edit(EditVm(vm="web", disk_buses=virtio, nic_models=virtio))
