@@ -3,6 +3,8 @@
 It boots the lab's kernel, because the cloud kernel lacks these drivers.
 """
 
+import json
+
 import pytest
 
 from guest import build
@@ -37,6 +39,9 @@ from tests.orchestration.sharing import cluster_of
 from tests.orchestration.storage.test_archive_imports import take_in
 from tests.orchestration.vms.test_hardware import LABEL_OFFSET, bring_isos, change_iso
 from tests.orchestration.vms.test_stalled_guests import refusing_writes, waits
+from tests.orchestration.vms.test_windows import PASSWORD
+from tests.orchestration.vms.test_windows import create as create_windows
+from tests.orchestration.vms.test_windows import members as members
 from tests.vm_names import id_of
 
 pytestmark = pytest.mark.timeout(600)
@@ -165,6 +170,26 @@ async def test_a_guest_keeps_its_devices_through_every_operation(
         await prints(b, "head -c 5 /dev/vda", "first")
         await prints(b, DRIVER, "virtio_net")
         await assert_clean(b)
+
+
+@pytest.mark.parametrize("chipset", ["q35", "i440fx"])
+async def test_a_guest_reads_its_password_until_that_is_removed(members, initrd, tmp_path, chipset):
+    parts = members[0].parts
+    await bring(parts, "kernel", next(KERNEL.glob("boot/vmlinuz-*")))
+    await bring(parts, "initrd", initrd)
+    await bring_isos(parts, tmp_path, "abcd")
+    small = {"kernel": "kernel", "initrd": "initrd", "append": build.APPEND}
+    isos = {"iso": "a", "extra_isos": ("b", "c", "d")}
+    await create_windows(parts, memory_bytes=256 * MIB, chipset=chipset, **small, **isos)
+    await answering(parts)
+    await prints(parts, SEED, "config-2")
+    drive = await shell(parts, "modprobe isofs; findfs LABEL=config-2")
+    read = f"mount -o ro {drive} /seed && cat /seed/openstack/latest/meta_data.json; umount /seed"
+    assert json.loads(await shell(parts, read))["admin_pass"] == PASSWORD
+    await parts.vms.edit(EditVm(vm="web", forget_password=True))
+    await prints(parts, SEED, "config-2")  # A drive reports a change of its medium first.
+    after = json.loads(await shell(parts, read))
+    assert (after["hostname"], after.get("admin_pass")) == ("web", None)
 
 
 @pytest.mark.root("it makes a file immutable")

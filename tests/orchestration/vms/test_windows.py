@@ -5,9 +5,7 @@ import os
 from pathlib import Path
 
 import pytest
-import trio
 
-from guest.debian import build_debian
 from novacron.orchestration.frame.requests import CreateVm, EditVm, OfVm, StopVm
 from novacron.orchestration.host.mixed_releases import MixedReleases
 from novacron.orchestration.storage.images.requests import RebuildVm
@@ -19,18 +17,15 @@ from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from tests.orchestration.migration.test_migrations import move
 from tests.orchestration.qemu_host import (
     MIB,
-    answering,
     bring,
     do,
     ended,
     restore,
-    shell,
     take,
     until,
 )
 from tests.orchestration.scheduler.test_scheduler import ANN
 from tests.orchestration.sharing import cluster_of
-from tests.orchestration.vms.test_hardware import bring_isos
 from tests.vm_names import vm_named
 
 PASSWORD, OTHER = "Correct-Horse-7", "Battery-Staple-8"
@@ -182,25 +177,3 @@ async def test_what_no_guest_would_read_is_refused_or_named(members, monkeypatch
     await restore(parts, "old")
     vm = vm_named(parts.inventory, "web")
     assert b"cidata" in parts.pools.get(vm.pool).path_of(vm.disks[-1].file).read_bytes()
-
-
-@pytest.mark.timeout(900)
-@pytest.mark.skipif(os.geteuid() != 0, reason="building the Debian guest needs root")
-@pytest.mark.parametrize("chipset", ["q35", "i440fx"])
-async def test_a_guest_reads_the_cdrom_beside_four_others(members, tmp_path, chipset):
-    """Debian's, since the kernel of the small guest has no driver for SATA CD-ROMs."""
-    parts = members[0].parts
-    await bring(parts, "debian", await trio.to_thread.run_sync(build_debian, print), "disk")
-    await bring_isos(parts, tmp_path, "abcd")
-    isos = {"iso": "a", "extra_isos": ("b", "c", "d")}
-    await create(parts, image="debian", memory_bytes=384 * MIB, chipset=chipset, **isos)
-    await answering(parts)
-    read = (
-        "mount -o ro $(blkid -c /dev/null -L config-2) /mnt"
-        " && cat /mnt/openstack/latest/meta_data.json; umount /mnt"
-    )
-    assert f'"admin_pass": "{PASSWORD}"' in await shell(parts, read)
-    await parts.vms.edit(EditVm(vm="web", forget_password=True))
-    after = await shell(parts, read)
-    assert '"hostname": "web"' in after
-    assert PASSWORD not in after
