@@ -100,7 +100,7 @@ async def test_what_would_fail_is_refused_while_the_original_runs(root, old, tmp
         text = await admin.refused("source.import", "vm.conflict", vms=["shop"], **live)
         assert f"shop has its UUID {id} and its MAC address {MAC}" in text
         await admin.task("vm.delete", vm="shop")
-        await admin.refused("source.import", "vm.not_found", vms=["shop", "--all"], **live)
+        await admin.refused("source.import", "vm.not_found", vms=["--all"], **live)
         await admin.refused("source.import", "vm.not_found", tag="none", **live)
         for wrong in ({}, {"tag": "a", "name": "b"}, {"vms": ["shop"], "trial": True}):
             await admin.refused("source.import", "vm.invalid", **wrong, **live)
