@@ -224,8 +224,8 @@ func (c *change) queueAll(rebuild object) {
 	}
 }
 
-// mustMakeWay says whether NICs must go first: the new ones need their place, their name or their MAC
-// address, or the VM leaves the project of their networks.
+// mustMakeWay says whether NICs must go first: the new ones need their place, their name or their PCI or
+// MAC address, or the VM leaves the project of their networks.
 func (c *change) mustMakeWay(pairs, unlisted []object) bool {
 	takesMAC := slices.ContainsFunc(objects(c.plan["nic"]), func(nic object) bool {
 		return slices.ContainsFunc(unlisted, func(old object) bool { return macAddress.same("", nic["mac"], old["mac"]) })
@@ -233,7 +233,12 @@ func (c *change) mustMakeWay(pairs, unlisted []object) bool {
 	takesName := slices.ContainsFunc(unlisted, func(old object) bool {
 		return slices.ContainsFunc(as[[]any](c.plan["boot_order"]), func(name any) bool { return plainName.same("", name, old["name"]) })
 	})
-	return len(pairs)+len(unlisted) > maxNICs || takesMAC || takesName || c.newProject() != c.project()
+	// The guest's name for a NIC with a kept PCI address passes only to a NIC of the same number.
+	takesAddress := slices.ContainsFunc(pairs, func(old object) bool { return old == nil }) &&
+		slices.ContainsFunc(c.view.Nics, func(view api.NicView) bool {
+			return view.KeptAddress != nil && slices.ContainsFunc(unlisted, func(old object) bool { return old["mac"] == view.MAC })
+		})
+	return len(pairs)+len(unlisted) > plainNICs || takesAddress || takesMAC || takesName || c.newProject() != c.project()
 }
 
 func (c *change) newProject() string {

@@ -1,6 +1,7 @@
 package vms
 
 import (
+	"fmt"
 	"maps"
 	"strings"
 	"testing"
@@ -172,6 +173,28 @@ func TestABlockKeepsItsSpellingOnlyAtItsPosition(t *testing.T) {
 		plan := planVM(with(web, object{"disk": disks}), state, &memo{})
 		if planned := findDisk(plan["disk"], "root")["size"]; planned != size {
 			t.Errorf("%v: the size of root is %v, not %s", disks, planned, size)
+		}
+	}
+}
+
+func TestAVMHasUpToTenNICs(t *testing.T) {
+	var nics []any
+	for count := 1; count <= 11; count++ {
+		nics = append(nics, object{"network": fmt.Sprint("lan-", count)})
+		var found diag.Diagnostics
+		if validateNICs(&found, object{"nic": nics}); found.HasError() != (count > 10) {
+			t.Errorf("%d NICs: %v", count, found)
+		}
+	}
+}
+
+func TestANICWithAKeptAddressMakesWayForItsSuccessor(t *testing.T) {
+	mac := "52:54:00:00:00:01"
+	for _, address := range []*string{nil, new("00:12.0")} {
+		c := &change{remote: &remote{}, plan: object{"nic": []any{object{"network": "front"}}}}
+		c.view.Nics = []api.NicView{{MAC: mac, KeptAddress: address}}
+		if first := c.mustMakeWay([]object{nil}, []object{{"name": "net0", "mac": mac}}); first != (address != nil) {
+			t.Errorf("with the address %v, the old NIC goes first: %v", address, first)
 		}
 	}
 }

@@ -17,7 +17,11 @@ import (
 	"novacron.internal/provider/internal/spelling"
 )
 
-const maxNICs = 4
+const (
+	maxNICs = 10
+	// plainNICs is how many a VM can have on a node of any release, and beside any number of disks.
+	plainNICs = 4
+)
 
 func (vmResource) Metadata(_ context.Context, req resource.MetadataRequest, resp *resource.MetadataResponse) {
 	resp.TypeName = req.ProviderTypeName + "_vm"
