@@ -62,6 +62,18 @@ class UndoStep(Stored):
     KIND: ClassVar[str]
 
 
+def without_passwords(arguments: dict[str, Any]) -> dict[str, Any]:
+    """Return stored *arguments* without the sealed password of a guest, at any depth.
+
+    The history of tasks outlasts the first boot, after which no record may have the password.
+    """
+    return {
+        name: without_passwords(value) if isinstance(value, dict) else value
+        for name, value in arguments.items()
+        if not (name == "password" and isinstance(value, dict) and "sealed" in value)
+    }
+
+
 class Undo(Stored):
     """The stored form of an :class:`UndoStep`."""
 

@@ -17,7 +17,7 @@ from novacron.tasks import failures
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
 from novacron.tasks.progress import Progress
-from novacron.tasks.record import ENDED, Task
+from novacron.tasks.record import ENDED, Task, without_passwords
 from novacron.tasks.references import find, matching_ids
 from novacron.tasks.rollback import with_trashed
 from novacron.tasks.stored_records import UnreadableRecord, load_records
@@ -211,6 +211,7 @@ class TaskTable:
         ended: dict[str, Any] = {
             "state": state,
             "finished_at": clock.wall(),
+            "arguments": without_passwords(entry.task.arguments),
             "error": {"node": node} | error if error and (node := self._node_name()) else error,
             "result": with_trashed(result or {}, entry.task.result.get("trash")),
         }

@@ -132,6 +132,9 @@ async def test_a_clone_and_a_rebuild_get_their_own_password(members):
     await do(parts, parts.rebuilds.rebuild, RebuildVm(**rebuild, password=PASSWORD))
     assert offered(parts) == [PASSWORD]
     assert files_with_password(members[0].host.root) == []
+    history = [parts.tasks.matching(one["id"])[0] for one in parts.tasks.list("ended")]
+    assert {"vm.create", "vm.clone", "vm.rebuild"} <= {task.kind for task in history}
+    assert [task.kind for task in history if "sealed" in task.model_dump_json()] == []
 
 
 async def test_only_the_first_start_needs_the_key(members):
