@@ -42,13 +42,19 @@ from novacron.placement.hosts import (
 from novacron.placement.load import Load
 from novacron.placement.processors import features
 from novacron.placement.rules import faults_breaking, has_detour
+from novacron.vm.cloud_init.user_data import windows_header_of
 from novacron.vm.devices.registry import required_packages
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu.address_space import required_host_bits
 from novacron.vm.settings import version_of_settings
 from novacron.vm.spec import Hardware, Vm
 from novacron.vm.storage.images.names import is_catalog_name
-from novacron.vm.versions import PROJECTS_SPEC_VERSION, required_version
+from novacron.vm.versions import (
+    GUEST_VIEW_SPEC_VERSION,
+    PROJECTS_SPEC_VERSION,
+    WINDOWS_SPEC_VERSION,
+    required_version,
+)
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -56,6 +62,7 @@ if TYPE_CHECKING:
 
 NICS_SPEC_VERSION: Final = 3
 """That of the first release that accepts ``nics`` in a request."""
+_NICS_OF_EARLIER_RELEASES: Final = 4  # up to 290191266
 CATALOG_SPEC_VERSION: Final = 4
 DEVICE_MODELS_SPEC_VERSION: Final = 4
 DETOUR: Final = "one of two networks is down, so a migration would share the heartbeats' link"
@@ -197,6 +204,8 @@ def demands_of_new(request: CreateVm) -> Demands:
             version_of_settings(dict(request)),
             DEVICE_MODELS_SPEC_VERSION if has_models else 0,
             NICS_SPEC_VERSION if request.nics else 0,
+            GUEST_VIEW_SPEC_VERSION if len(request.nics) > _NICS_OF_EARLIER_RELEASES else 0,
+            WINDOWS_SPEC_VERSION if request.password or windows_header_of(request.user_data) else 0,
             PROJECTS_SPEC_VERSION if SEPARATOR in request.name else 0,
             CATALOG_SPEC_VERSION if is_catalog_name(request.image) else 0,
         ),

@@ -96,6 +96,24 @@ def test_a_new_a_local_and_a_balanced_vm_get_the_same_decision(changes, why):
         assert why_unfit(host, demands) == why
 
 
+@pytest.mark.parametrize(
+    ("fields", "is_too_old"),
+    [
+        ({"nics": [{"network": name} for name in "abcd"]}, False),
+        ({"nics": [{"network": name} for name in "abcde"]}, True),
+        ({"os": "windows"}, False),
+        ({"os": "windows", "password": "Correct-Horse-7"}, True),
+        ({"os": "windows", "user_data": "#ps1\nexit"}, True),
+    ],
+)
+def test_a_node_that_could_not_read_the_request_is_no_candidate(fields, is_too_old):
+    host = host_of(status(networks=[*"abcde"]), ())._replace(
+        spec_version=12, packages=frozenset({"swtpm", "ovmf"})
+    )
+    why = why_unfit(host, demands_of_new(CreateVm(name="web", **fields)))
+    assert ("too old" in why) == is_too_old
+
+
 def test_a_host_of_an_earlier_release_counts_as_fit():
     wire = status().to_wire()
     del wire["bridges"], wire["address_bits"]
