@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
 import unicodedata
 from collections.abc import Iterator
 
 from novacron.vm.devices.pci import DISK_SLOTS
+from novacron.vm.foreign import variables_file
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.libvirt import read_domain
 from novacron.vm.foreign.model import BootDevice, ForeignDisk, ForeignVm, import_error
 from novacron.vm.foreign.ovf import read_ovf
+from novacron.vm.foreign.package import VOLUME_SUFFIXES
 from novacron.vm.foreign.proxmox import parse_configuration, read_configuration
 from novacron.vm.foreign.segments import lost_tagging
 from novacron.vm.foreign.vmx import is_vmx, parse_vmx, read_vmx
@@ -67,7 +70,7 @@ def read_elements(root: Element) -> ForeignVm:
     return vm._replace(
         name=re.sub(r"[^A-Za-z0-9.]+", "-", unaccented)[:63].strip("-."),
         secure_boot=vm.secure_boot and vm.uefi,
-        variables_file=vm.variables_file if vm.uefi and _is_file_name(vm.variables_file) else "",
+        variables_file=_variables_file(vm),
         disks=tuple(sorted(checked.values(), key=lambda disk: disk != first)),
         boot_order=tuple(order),
         nic_labels=tuple(nic.label for nic in vm.nics),
@@ -106,8 +109,15 @@ def _checked_disks(disks: tuple[ForeignDisk, ...]) -> Iterator[ForeignDisk]:
         yield disk._replace(files=files)
 
 
-def _is_file_name(name: str) -> bool:
-    return bool(name.strip(".")) and name.isprintable() and len(name) <= 255
+def _variables_file(vm: ForeignVm) -> str:
+    name = vm.variables_file
+    if not (vm.uefi and name.strip(".") and name.isprintable() and len(name) <= 255):
+        return ""
+    # Each storage numbers its volumes from 0, and a file is also found with a further suffix.
+    own = {name + suffix for suffix in VOLUME_SUFFIXES}
+    files = (posixpath.basename(file) for disk in vm.disks for file in disk.files)
+    is_taken = any(file + suffix in own for file in files for suffix in VOLUME_SUFFIXES)
+    return f"{variables_file.LABEL}-{name}" if is_taken else name
 
 
 def _lost_state(vm: ForeignVm) -> Iterator[str]:

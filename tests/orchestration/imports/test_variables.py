@@ -10,7 +10,9 @@ from hypothesis import strategies as st
 from novacron.orchestration.imports.requests import PlanImport, SendVm
 from novacron.vm.devices import state_files
 from novacron.vm.devices.firmware import variables_file
+from novacron.vm.errors import VmInvalidError
 from novacron.vm.foreign.descriptor import read_descriptor
+from novacron.vm.foreign.package import find_disk_file
 from novacron.vm.foreign.variables_file import decode, encode, store_in
 from novacron.vm.storage.images.file_streams import Upload
 from novacron.vm.uefi import templates
@@ -61,6 +63,24 @@ def test_a_domain_names_the_file_of_its_variables(nvram):
         <os firmware='efi'><type>hvm</type><nvram>{nvram}</nvram></os><devices>
         <disk type='file'><source file='/web.raw'/><target dev='vda'/></disk></devices></domain>"""
     assert read_descriptor(xml).variables_file == "Web_VARS.fd"
+
+
+@pytest.mark.parametrize(
+    ("variables", "disk"),
+    [
+        ("fast:vm-100-disk-0", "slow:vm-100-disk-0"),
+        ("local:100/vm-100-disk-0.qcow2", "slow:vm-100-disk-0"),
+        ("fast:vm-100-disk-0", "local:100/vm-100-disk-0.raw"),
+    ],
+)
+def test_variables_and_a_disk_of_one_name_are_not_taken_for_each_other(variables, disk):
+    vm = read_descriptor(f"memory: 128\nbios: ovmf\nscsi0: {disk}\nefidisk0: {variables}\n")
+    [name] = vm.disks[0].files
+    sent = {vm.variables_file: "variables", f"{name}.vmdk": "disk"}
+    assert sent[find_disk_file(sent, name)[0]] == "disk"
+    assert sent[find_disk_file(sent, vm.variables_file)[0]] == "variables"
+    with pytest.raises(VmInvalidError, match="is missing"):
+        find_disk_file([name], vm.variables_file)
 
 
 async def test_the_variables_among_the_files_decide(host, own, tmp_path):
