@@ -31,7 +31,8 @@ def import_variables(content: bytes) -> ImportedVariables | None:
         template = templates.find_template(secure_boot=trust.enforced).content
         # Enforced keys stay, and no others join them: they decide what boots, and a TPM measures them.
         if not trust.enforced:
-            losses += [LOST_IDLE_KEYS] if trust.has_own_keys else []
+            if trust.has_own_keys or keys.has_added_keys(variables):
+                losses.append(LOST_IDLE_KEYS)
             variables = keys.with_keys_of(read_variables(template), variables)
         converted = with_variables(template, variables.items())
     except VariableStoreError:

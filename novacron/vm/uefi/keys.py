@@ -80,6 +80,11 @@ def trust_of(variables: Variables) -> Trust:
     )
 
 
+def has_added_keys(variables: Variables) -> bool:
+    """Return whether db trusts a certificate that is not Microsoft's, be it beside those."""
+    return not all(one.startswith(_MICROSOFT) for one in _certificate_names(variables.get(DB)))
+
+
 def with_keys_of(template: Variables, variables: Variables) -> dict[Name, Variable]:
     """Return *variables* with the template's keys, if any, in place of their own."""
     kept = {name: one for name, one in variables.items() if name not in _SECURE_BOOT_VARIABLES}

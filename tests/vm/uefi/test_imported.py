@@ -12,7 +12,7 @@ from novacron.vm.uefi import keys, templates
 from novacron.vm.uefi.boot_entries import shortened
 from novacron.vm.uefi.imported import LOST_IDLE_KEYS, import_variables
 from novacron.vm.uefi.variable_store import Variable, read_variables
-from tests.vm.uefi.stores import INSTALLED, changed, store
+from tests.vm.uefi.stores import INSTALLED, OF_2011, changed, store
 
 OFF = {keys.ENABLED: Variable(3, bytes(28), b"\0")}
 
@@ -93,6 +93,12 @@ def test_variables_that_do_not_enforce_secure_boot_do_not_get_it():
     assert (idle.secure_boot, idle.losses) == (False, (LOST_IDLE_KEYS,))
     assert keys.PK not in read_variables(idle.content)
     assert import_variables(b"VMware's own format") is None
+
+
+def test_idle_own_keys_are_listed_as_lost_also_beside_microsofts():
+    both = changed(store(["Database Key", *OF_2011], ["Key Exchange Key"]), OFF)
+    assert import_variables(both).losses == (LOST_IDLE_KEYS,)
+    assert import_variables(changed(store(OF_2011, ["KEK 2011"]), OFF)).losses == ()
 
 
 def test_nothing_advises_a_guest_with_own_keys_to_add_microsofts():
