@@ -50,7 +50,7 @@ def refuse(args: argparse.Namespace, members: Collection[str], case: str, remedy
 
 
 def _parse_mappings(text: str) -> list[tuple[str, str | None]]:
-    return [] if text.strip().lower() == "none" else [*map(_parse_mapping, split_pairs(text))]
+    return [*map(_parse_mapping, split_pairs(text))]
 
 
 def _parse_mapping(text: str) -> tuple[str, str | None]:

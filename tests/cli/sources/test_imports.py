@@ -160,6 +160,12 @@ def test_what_does_not_apply_is_refused_by_name(
     assert named in err
 
 
+def test_a_mapping_of_nothing_to_none_is_refused(command: Command, rest: Answers) -> None:
+    status, _, err = command("vm import old:shop --live --map-network none")
+    assert (status != 0, rest.posted) == (True, [])
+    assert "vmbr0=none to omit its NICs" in err
+
+
 def test_an_existing_file_wins_over_a_source(command: Command, rest: Answers) -> None:
     Path("old:shop").write_text("name: shop\nmemory: 64\n")
     rest.by_path[f"{API}/vms/import/plan"] = (200, planned_vm()["plan"] | {"disks": []})
