@@ -14,11 +14,8 @@ ADAPTERS = {
     **dict.fromkeys(("82540em", "82543gc", "82545em"), "e1000"),
     "virtio": "virtio",
 }
-ATTACHMENTS = (
-    *("BridgedInterface", "HostOnlyInterface", "HostOnlyNetwork"),
-    *("InternalNetwork", "NATNetwork"),
-)
-"""These name a NIC's network. The item of the OVF has only its kind."""
+ATTACHMENTS = ("HostOnlyInterface", "HostOnlyNetwork", "InternalNetwork", "NATNetwork")
+"""These name a network that keeps a NIC apart. The item of the OVF has only its kind."""
 CLOCKS: dict[str, Clock] = {"utc": "utc", "local": "local"}
 CLOCK_PATHS = ("Hardware/RTC", "Hardware/Platform/RTC", "Platform/RTC")
 BOOT_DEVICES: dict[str, list[BootDevice]] = {"harddisk": ["disk"], "network": ["network"]}
@@ -56,5 +53,6 @@ def with_adapter(nic: ForeignNic, adapter: Element) -> ForeignNic:
     return nic_places.of_virtualbox(nic, adapter)._replace(
         adapter=adapter.choice("@type", ADAPTERS, nic.adapter),
         mac=adapter.text("@MACAddress") or nic.mac,
+        network="/".join(filter(None, (nic.network, adapter.text("BridgedInterface/@name")))),
         port_group="/".join(filter(None, (adapter.text(f"{one}/@name") for one in ATTACHMENTS))),
     )

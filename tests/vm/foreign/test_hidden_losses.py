@@ -4,6 +4,7 @@ import pytest
 
 from novacron.vm.foreign.descriptor import read_descriptor
 from novacron.vm.foreign.entries import Meaningless
+from novacron.vm.foreign.segments import is_part_of_network, segment_name
 from tests.vm.foreign.samples import descriptor
 
 SOURCE = "<source dev='/dev/tank/archive'/>"
@@ -104,6 +105,13 @@ def test_what_is_kept_or_off_is_not_listed(name, old, new):
 def test_virtualbox_names_the_network_of_a_nic_in_its_own_section():
     nic = read_descriptor(descriptor("virtualbox.ovf")).nics[1]
     assert (nic.network, nic.port_group) == ("HostOnly", "vboxnet0")
+
+
+def test_a_bridged_nic_of_virtualbox_is_on_a_whole_network_and_so_gets_the_default_one():
+    text = descriptor("virtualbox.ovf").replace(">HostOnly<", ">Bridged<")
+    text = text.replace('HostOnlyInterface name="vboxnet0"', 'BridgedInterface name="eno1"')
+    nic = read_descriptor(text).nics[1]
+    assert (segment_name(nic), is_part_of_network(nic)) == ("Bridged/eno1", False)
 
 
 @pytest.mark.parametrize("reason", ["", "Bookkeeping.", "same as the one above"])
