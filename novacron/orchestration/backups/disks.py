@@ -41,6 +41,7 @@ from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
 from novacron.vm.backups.reader import BackupReader, RestoredDisk
 from novacron.vm.devices import state_files
+from novacron.vm.devices.pci import with_disks_beside_nics
 from novacron.vm.devices.registry import optional_devices, validate_devices, writable_disks
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import attached_backup
@@ -297,6 +298,7 @@ class BackupDisks:
             disk.model_copy(update={"pool": pools.get(disk.name, vm.pool)})
             for disk in writable_disks(saved)
         ]
+        _with_writable_disks(vm, placed)  # Refused before the disks are read, not after.
         what = "the disks of the backup and, until they are merged, an overlay of each"
         await allocation.require_room(self._pools, placed * 2, what)
         return placed
@@ -387,9 +389,16 @@ class BackupDisks:
 
 
 def _with_writable_disks(vm: Vm, disks: Iterable[Disk]) -> Vm:
-    """Raises VmInvalidError if the *disks* do not fit the VM's other devices."""
+    """Raises VmError if the *disks* do not fit the VM's other devices."""
     others = [disk for disk in vm.disks if disk not in writable_disks(vm)]
     then = vm.model_copy(update={"disks": (*disks, *others), "current": None})
+    then = with_disks_beside_nics(then)
+    if lacking := [f"net{nic.number()}" for nic in vm.nics if nic not in then.nics]:
+        raise VmConflictError(
+            f"cannot replace the disks of {vm.name}",
+            why="each NIC after the fourth takes the PCI slot of a disk, and too few are left for the backup's disks",
+            remedy=f"remove {', '.join(lacking)} with `novacron vm nic remove`, or restore the backup as a new VM with --name",
+        )
     validate_devices(then)
     return then
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.pci_layout import NicPlace, PciLayout, PciPath
-from novacron.vm.spec import MAX_NICS, NIC_SLOTS, Hardware, Nic
+from novacron.vm.spec import MAX_NICS, NIC_SLOTS, Hardware, Nic, Vm
 
 DISPLAY_SLOT = 2
 SERIAL_SLOT, BALLOON_SLOT, RANDOM_SLOT = 7, 8, 9
@@ -141,6 +141,26 @@ def free_disk_slot(hardware: Hardware) -> int:
         + (", and each NIC after the fourth takes one of them" if shared else ""),
         remedy="enlarge an existing disk with `novacron vm disk resize`",
     )
+
+
+def with_disks_beside_nics(vm: Vm) -> Vm:
+    """Return *vm*, whose disks are from another time than its NICs, with one device in each slot.
+
+    A disk moves, since a guest finds that by its serial number, but names a NIC by its slot. If no
+    slot is free, the disk stays and its NIC is left out.
+    """
+    blocked = {nic.slot for nic in vm.nics} | unusable_slots(vm)
+    taken = _taken_slots(vm)
+    free = (slot for slot in DISK_SLOTS if slot not in taken)
+    disks = tuple(
+        disk.model_copy(update={"slot": next(free, disk.slot)})
+        if disk.slot in DISK_SLOTS and disk.slot in blocked
+        else disk
+        for disk in vm.disks
+    )
+    used = {disk.slot for disk in disks if disk.slot in DISK_SLOTS}
+    nics = tuple(nic for nic in vm.nics if nic.slot not in used)
+    return vm.model_copy(update={"disks": disks, "nics": nics})
 
 
 def free_nic_slot(hardware: Hardware, what: str) -> int:

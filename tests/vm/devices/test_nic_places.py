@@ -63,6 +63,15 @@ def names(vm):
     return [udev_name(vm, nic) for nic in vm.nics]
 
 
+def test_an_earlier_disk_makes_way_for_a_later_nic_while_a_slot_is_free():
+    vm = vm_with(disks=(disk(), disk("data", 27), disk("logs", 11)), nics=nics(6))
+    fitted = pci.with_disks_beside_nics(vm)
+    assert ([one.slot for one in fitted.disks], fitted.nics) == ([10, 12, 11], vm.nics)
+    assert pci.with_disks_beside_nics(fitted) == fitted
+    full = filled_with_disks(vm_with(nics=nics(4)))
+    assert pci.with_disks_beside_nics(changed(full, nics=(*full.nics, *nics(6)[4:]))) == full
+
+
 @pytest.mark.parametrize(
     ("place", "name"),
     [

@@ -38,6 +38,7 @@ from novacron.orchestration.vms.replica_index import KIND, Replica, ReplicaIndex
 from novacron.pacing import stalls
 from novacron.units import VmId
 from novacron.vm.devices.firmware import firmware_of, with_firmware
+from novacron.vm.devices.pci import with_disks_beside_nics
 from novacron.vm.devices.registry import state_files
 from novacron.vm.devices.state_files import write as write_state_file
 from novacron.vm.errors import (
@@ -417,7 +418,7 @@ class ReplicaStore:
                 update={"append": then.append}
             )
         # The firmware may have changed since, but the round has the variables of the earlier one.
-        return with_firmware(vm.with_new_generation_id(), **firmware_of(then)).model_copy(
+        vm = with_firmware(vm.with_new_generation_id(), **firmware_of(then)).model_copy(
             update={
                 "pool": then.pool,
                 "disks": tuple(disks),
@@ -427,6 +428,8 @@ class ReplicaStore:
                 "current": None,
             }
         )
+        # A NIC may since have taken the slot of a disk that the round still has.
+        return with_disks_beside_nics(vm)
 
 
 def _no_replica_error(vm: Vm, part: str) -> VmUnavailableError:
