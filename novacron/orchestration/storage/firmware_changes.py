@@ -141,7 +141,7 @@ class FirmwareChanges:
             if vm.firmware == "uefi" and not kept:
                 notes.append("the UEFI variables could not be read, so the boot entries are gone")
         if vm.secure_boot and old and new != old:
-            notes += await notes_on_own_keys(vm, old, are_kept=changed.secure_boot)
+            notes += await notes_on_own_keys(old, are_kept=changed.secure_boot)
         if changed == vm and new == old:
             warning = as_warning(await notes_on_secure_boot(self._host.pools, vm))
             await context.commit(result=_result(vm, [], warning))

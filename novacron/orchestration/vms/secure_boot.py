@@ -23,14 +23,14 @@ async def notes_on_secure_boot(pools: Pools, vm: Vm) -> list[str]:
     return [warning] if warning else []
 
 
-async def notes_on_own_keys(vm: Vm, old: bytes, *, are_kept: bool) -> list[str]:
+async def notes_on_own_keys(old: bytes, *, are_kept: bool) -> list[str]:
     """Say what a change of the variables *old* means for keys that the guest has enrolled."""
-    from novacron.vm.devices.secure_boot_status import status_of
+    from novacron.vm.devices.secure_boot_status import has_guest_keys
 
-    if not (await trio.to_thread.run_sync(status_of, vm.name, old)).has_own_keys:
+    if not await trio.to_thread.run_sync(has_guest_keys, old):
         return []
     if are_kept:
-        return ["besides what its own keys sign, the guest now boots what Microsoft's sign"]
+        return ["besides what its own keys sign, the guest now boots all that Microsoft's sign"]
     return [
         "the guest's own Secure Boot keys are now only in the trash; --secure-boot enrols the host's"
     ]

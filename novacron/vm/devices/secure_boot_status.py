@@ -57,6 +57,19 @@ def status_of(name: str, content: bytes) -> SecureBootStatus:
     return SecureBootStatus(trust.certificates, problem, remedy)
 
 
+def has_guest_keys(content: bytes) -> bool:
+    """Return whether the guest has enrolled keys, alone or beside Microsoft's. Blocks."""
+    try:
+        variables = read_variables(content)
+    except VariableStoreError:
+        return False
+    try:
+        of_host = templates.find_template(secure_boot=True).trust.certificates
+    except VmError:
+        of_host = []
+    return keys.trust_of(variables).has_own_keys or keys.has_added_keys(variables, of_host)
+
+
 def describe_missing(trust: keys.Trust) -> str:
     return (
         f"Microsoft's 2023 certificates ({', '.join(trust.missing)}), so it refuses boot loaders "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 from uuid import UUID
 
@@ -80,9 +80,10 @@ def trust_of(variables: Variables) -> Trust:
     )
 
 
-def has_added_keys(variables: Variables) -> bool:
-    """Return whether db trusts a certificate that is not Microsoft's, be it beside those."""
-    return not all(one.startswith(_MICROSOFT) for one in _certificate_names(variables.get(DB)))
+def has_added_keys(variables: Variables, known: Collection[str] = ()) -> bool:
+    """Return whether db trusts a certificate that is neither Microsoft's nor named in *known*."""
+    names = _certificate_names(variables.get(DB))
+    return not all(one.startswith(_MICROSOFT) or one in known for one in names)
 
 
 def with_keys_of(template: Variables, variables: Variables) -> dict[Name, Variable]:

@@ -7,12 +7,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from novacron.orchestration.vms.secure_boot import notes_on_own_keys
 from novacron.vm.devices.secure_boot_status import status_of
 from novacron.vm.uefi import keys, templates
 from novacron.vm.uefi.boot_entries import shortened
 from novacron.vm.uefi.imported import LOST_IDLE_KEYS, import_variables
 from novacron.vm.uefi.variable_store import Variable, read_variables
-from tests.vm.uefi.stores import INSTALLED, OF_2011, changed, store
+from tests.vm.uefi.stores import (
+    INSTALLED,
+    KEK_2023,
+    OF_2011,
+    OF_2023,
+    changed,
+    install_old_package,
+    store,
+)
 
 OFF = {keys.ENABLED: Variable(3, bytes(28), b"\0")}
 
@@ -107,3 +116,12 @@ def test_nothing_advises_a_guest_with_own_keys_to_add_microsofts():
     warning = status_of("web", changed(own, OFF)).warning()
     assert "switched off" in warning
     assert "--renew-keys" not in warning
+
+
+async def test_a_change_of_firmware_names_own_keys_also_beside_microsofts(monkeypatch, tmp_path):
+    add_template = install_old_package(monkeypatch, tmp_path)
+    both = store(["Database Key", *OF_2023], [KEK_2023])
+    assert "only in the trash" in (await notes_on_own_keys(both, are_kept=False))[0]
+    assert await notes_on_own_keys(store(OF_2011, ["KEK 2011"]), are_kept=False) == []
+    add_template(both)  # Now they are the host's, and come back with --secure-boot.
+    assert await notes_on_own_keys(both, are_kept=False) == []
