@@ -41,6 +41,7 @@ from novacron.orchestration.sites.protection.requests import (
 )
 from novacron.orchestration.sites.protection.round_requests import RoundRequests
 from novacron.orchestration.sites.protection.selection import Selection, applying
+from novacron.orchestration.sites.protection.site_release import check_site_release
 from novacron.orchestration.sites.protection.status import SiteReport
 from novacron.pacing import clock
 from novacron.parsing.project_names import project_of
@@ -96,6 +97,9 @@ class Administration:
             covered = [vm for vm in self._vms.all().values() if applying(after, vm) == own]
             specs = [self._vms.spec(vm.id) for vm in covered]
             verdict = await self._ask(pairing, own, specs)
+            # A VM that is protected already must not keep its protection from being changed.
+            added = [self._vms.spec(vm.id) for vm in covered if not applying(existing, vm)]
+            on_release = await check_site_release(self._sites.peers(pairing.id), added)
             if not request.dry_run:
                 await self._save(existing, changes, own.key)
         rounds = []
@@ -110,6 +114,7 @@ class Administration:
             ]
         view = self._report.predicted(pairing, own, after)
         warnings = [*_warnings(own, specs), *verdict.warnings, *await self._idle_nodes(covered)]
+        warnings += on_release
         # Only a VM's own node knows its local pools; the others say it in their logs.
         here = (vm for vm in specs if vm.id in self._host.inventory.vms)
         warnings += filter(None, (cost_of_round(self._host.pools, vm) for vm in here))

@@ -58,3 +58,15 @@ async def test_freezing_is_turned_off_only_once_the_other_site_can_keep_that(tmp
         await main.call("PATCH", "vms/web", freeze_sites=False)
         await send_round(main, "dr", "web")
         assert await advice() == []
+
+
+async def test_a_vm_that_the_other_site_could_not_run_is_not_protected(tmp_path):
+    async with sites(tmp_path) as ([main], _):
+        await done(main, "vms", name="web", tags=["prod"], start=False, **TINY)
+        await main.call("PATCH", "vms/web", freeze_sites=False)
+        with (
+            patch.object(partner_releases, "SPEC_VERSION", WINDOWS_SPEC_VERSION - 1),
+            pytest.raises(AssertionError, match=r"cannot protect web at site dr.*upgrade site dr"),
+        ):
+            await protect(main, "web", every_seconds=3600)
+        await protect(main, "web", every_seconds=3600)
