@@ -137,6 +137,15 @@ async def test_a_clone_and_a_rebuild_get_their_own_password(members):
     assert [task.kind for task in history if "sealed" in task.model_dump_json()] == []
 
 
+async def test_the_password_can_be_forgotten_although_the_stored_seed_is_missing(members):
+    parts = members[0].parts
+    await create(parts)
+    [seed] = [disk for disk in vm_named(parts.inventory, "web").disks if disk.config_drive]
+    parts.pools.get(seed.pool).path_of(seed.file).unlink()
+    await parts.vms.edit(EditVm(vm="web", forget_password=True))
+    assert offered(parts) == []
+
+
 async def test_only_the_first_start_needs_the_key(members):
     parts = members[0].parts
     await create(parts, start=False)
