@@ -63,6 +63,10 @@ class TaskContext:
         """The error with which :meth:`Tasks.fail` has cancelled the task, if it has."""
         return self._entry.cancel_error
 
+    def fail_cancellation(self, error: NovaCronError) -> None:
+        """Have the task, which was cancelled on request, fail with *error*: some of it goes on."""
+        self._entry.cancel_error = failures.error_to_dict(error)
+
     def progress(
         self,
         text: str = "",

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
@@ -20,7 +19,7 @@ from novacron.orchestration.vms.live_copies.imports import ImportCopies
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import ENDED, Task, check_done
 from novacron.units import VmId
-from novacron.vm.errors import VmUnresponsiveError
+from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -76,8 +75,12 @@ class Shares:
         request: ImportFromSource,
         vm: WaveVm,
         report: Callable[..., None],
+        uncancelled: dict[str, str],
     ) -> responses.SourceVmOutcome:
-        """Have its node import *vm*, or follow the task that does. Raises that task's error."""
+        """Have its node import *vm*, or follow the task that does. Raises that task's error.
+
+        *uncancelled* collects the shares that the cancellation of *wave* has not reached, with why.
+        """
 
         async def read(seen: responses.Task | None) -> responses.Task:
             version = seen["version"] if seen else None
@@ -97,15 +100,22 @@ class Shares:
         try:
             view = await follow_task(read, lambda view: view["state"] in ENDED, PATIENCE, lost=lost)
         except trio.Cancelled:
-            if wave.cancelled:
-                with (
-                    trio.move_on_after(CANCEL_SECONDS, shield=True),
-                    contextlib.suppress(NovaCronError),
-                ):
-                    await CANCEL.call(self._peers, vm.node, OfShare(vm_id=vm.id))
+            if wave.cancelled and (problem := await self._cancel(vm)):
+                uncancelled[f"{vm.source_name} on {vm.node_name}"] = problem
+                wave.fail_cancellation(_uncancelled_error(request.source, uncancelled))
             raise
         check_done(Task.model_validate(view))
         return cast("responses.SourceImportResult", view["result"])["vms"][0]
+
+    async def _cancel(self, vm: WaveVm) -> str:
+        """Cancel the share, and return why that is not confirmed, if it is not."""
+        with trio.move_on_after(CANCEL_SECONDS, shield=True):
+            try:
+                await CANCEL.call(self._peers, vm.node, OfShare(vm_id=vm.id))
+            except NovaCronError as exc:
+                return ": ".join(filter(None, (exc.what, exc.why)))
+            return ""
+        return f"{vm.node_name} has not confirmed the cancellation in {CANCEL_SECONDS:g} s"
 
     async def wait_until_copied(self, vm: WaveVm, report: Callable[[str], None]) -> None:
         """Wait while the disks of *vm* are copied or moved, on whichever node. Raises NovaCronError."""
@@ -156,3 +166,11 @@ class Shares:
 
     async def _step_here(self, node: str, share: OfShare) -> CopyStep:
         return CopyStep(text=self._step(share.vm_id))
+
+
+def _uncancelled_error(source: str, uncancelled: Mapping[str, str]) -> VmConflictError:
+    return VmConflictError(
+        f"the import is cancelled, but that of {', '.join(sorted(uncancelled))} may go on",
+        why="; ".join(dict.fromkeys(uncancelled.values())),
+        remedy=f"find its task with `novacron task list` once that node responds, and cancel it; `novacron source show {source}` tells what became of the original",
+    )

@@ -94,6 +94,7 @@ class Waves:
         request = wave.request
         outcomes = {vm.id: _outcome(vm) for vm in wave.vms}
         errors: dict[str, NovaCronError] = {}
+        uncancelled: dict[str, str] = {}
         left = {vm.id for vm in wave.vms if vm.is_taken}
         slots, total = trio.Semaphore(request.parallel), len(left)
 
@@ -108,7 +109,7 @@ class Waves:
                 if vm.node:
                     if not request.runs:
                         taken.set()  # It does not start, so no later VM waits for it.
-                    outcome.update(await self._shares.run(task, request, vm, report))
+                    outcome.update(await self._shares.run(task, request, vm, report, uncancelled))
                 else:
                     await self._take(task, request, vm, outcome, report)
                     if not request.runs:

@@ -2,10 +2,13 @@
 
 import contextlib
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 
 from novacron.data_directory import DataDirectory
+from novacron.errors import NetworkError
+from novacron.orchestration.imports.sources import shares
 from novacron.orchestration.imports.sources.registry import SourceRegistry
 from novacron.vm.sources.errors import SourceUnreachableError
 from tests.api.nodes import paired
@@ -89,6 +92,27 @@ async def test_a_cordoned_node_gets_no_vm_and_cancels_the_others_share(old, tmp_
         assert not is_guarded(old, id)
         assert (await a.imported("db"))["node"] == "b"
         b.assert_disk("db", disk)
+
+
+async def test_a_cancellation_that_does_not_reach_the_other_node_says_so(
+    old, tmp_path, monkeypatch
+):
+    define(old, tmp_path, "db")
+
+    async def unreachable(*arguments):
+        raise NetworkError("cannot reach b", why="no route")
+
+    async with two_admins(tmp_path, old) as (a, b):
+        monkeypatch.setattr(shares, "CANCEL", SimpleNamespace(call=unreachable))
+        task = await a.begin("db", node="b", **SLOWLY)
+        await a.until(
+            "task.read", lambda now: "copying" in now["progress"]["text"], task=task["id"]
+        )
+        await a("task.cancel", task=task["id"])
+        error = await a.failure(task)
+        assert "db on b may go on" in error["what"]
+        assert "no route" in error["why"]
+        assert b.host.inventory.vms
 
 
 async def test_imports_reach_ceph_live_and_offline_despite_a_restart(root, old, ceph, tmp_path):
