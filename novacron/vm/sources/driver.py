@@ -39,6 +39,9 @@ class Driver(Protocol):
     async def inspect(self, id: str) -> Inspection:
         """Describe a VM, running or not. What prevents its import is a blocker, not an error."""
 
+    async def measure_data(self, inspection: Inspection) -> tuple[SourceDisk, ...]:
+        """Return the disks with the best estimate of their data, which may take minutes to get."""
+
     async def probe(self, disks: Sequence[SourceDisk]) -> None:
         """Prove that ``serve`` will work, by reading from each disk, even while its VM runs."""
 

@@ -223,6 +223,9 @@ class Libvirt:
         disks, unusable = await measure(self._shell, images)
         return disks, [*blockers, *unusable], [not uefi.status, not tpm.status]
 
+    async def measure_data(self, inspection: Inspection) -> tuple[SourceDisk, ...]:
+        return inspection.disks
+
     async def probe(self, disks: Sequence[SourceDisk]) -> None:
         await qemu_nbd.probe(self._shell, disks)
 

@@ -229,6 +229,9 @@ class Proxmox:
         disks, unusable = await measure(self._shell, images)
         return disks, (*blockers, *unusable)
 
+    async def measure_data(self, inspection: Inspection) -> tuple[SourceDisk, ...]:
+        return inspection.disks
+
     async def probe(self, disks: Sequence[SourceDisk]) -> None:
         await qemu_nbd.probe(self._shell, disks)
 

@@ -155,6 +155,7 @@ class Planner:
         if not inspection.vm.blockers:
             with plan.noting():
                 await driver.probe(inspection.disks)
+                plan.disks = await driver.measure_data(inspection)
                 await self.read_firmware(driver, plan, inspection)
                 if not request.trial:
                     plan.warnings += (await driver.read_guard(id)).not_enforced
@@ -266,6 +267,10 @@ class Planner:
             if arriving.pool != vm.pool:
                 await self._check_staging(plan, arriving, request)
                 stages += [] if request.trial else [vm]
+            elif request.staging_pool:
+                plan.warnings.append(
+                    f"--staging-pool has no effect, because its disks are copied straight into pool {vm.pool}"
+                )
             for stage in stages:
                 needed_bytes = self._bytes_left_to_copy() + Counter(promised_bytes)
                 before = needed_bytes[stage.pool]

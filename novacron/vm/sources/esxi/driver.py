@@ -161,12 +161,15 @@ class Esxi:
             raise self._not_found(what)
         inspection = await self._inspect(vms[0], await self._startup(id, what), what)
         [vm] = await self._with_vlans([inspection.vm], what)
-        # A listing does without this, since a map may take long.
+        return inspection._replace(vm=vm)
+
+    async def measure_data(self, inspection: Inspection) -> tuple[SourceDisk, ...]:
+        is_running = inspection.vm.state == "running"
         disks = [
-            await serving.with_data_measured(self._shell, disk, is_locked=vm.state == "running")
+            await serving.with_data_measured(self._shell, disk, is_running=is_running)
             for disk in inspection.disks
         ]
-        return inspection._replace(vm=vm, disks=tuple(disks))
+        return tuple(disks)
 
     async def _inspect(self, found: _Vm, startup: Startup, what: str) -> Inspection:
         vm = await trio.to_thread.run_sync(_describe, found, startup)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
@@ -24,6 +25,7 @@ from novacron.vm.sources.shell import COMMAND_SECONDS, Shell, command
 MAX_MAP_LINES: Final = 500_000
 """A longer map is cut off, and so counts as that of a disk without holes."""
 _MAP_COLUMNS: Final = 64
+_LOCKED: Final = re.compile("Failed to lock the file|Device or resource busy")
 _WHAT: Final = "cannot read the disks at the source"
 _MAIN: Final = (
     "import sys; sys.path.insert(0, sys.argv.pop(1)); "
@@ -44,7 +46,7 @@ async def serve(shell: Shell, sockets: Mapping[Path, SourceDisk]) -> AsyncIterat
         async with _server(shell) as server:
             # vmkfstools locks a disk, so it must have ended before SFTP opens that.
             orders = [
-                _describe(disk, str(socket.absolute()), await _holes(shell, disk))
+                _describe(disk, str(socket.absolute()), await _holes(shell, disk) or ())
                 for socket, disk in sockets.items()
             ]
             await _order(shell, server, orders)
@@ -60,16 +62,15 @@ async def serve(shell: Shell, sockets: Mapping[Path, SourceDisk]) -> AsyncIterat
                 socket.unlink()
 
 
-async def with_data_measured(shell: Shell, disk: SourceDisk, *, is_locked: bool) -> SourceDisk:
+async def with_data_measured(shell: Shell, disk: SourceDisk, *, is_running: bool) -> SourceDisk:
     """Return *disk* with the size of its data, of which the space of a thick disk says nothing.
 
-    That size is unknown while the disk *is_locked* by its VM, since vmkfstools must open it.
+    That size is unknown while the disk is locked, as by its VM or a trial, since vmkfstools opens it.
     """
     if disk.allocated_bytes != disk.size_bytes:
         return disk
-    if is_locked:
+    if is_running or (borders := await _holes(shell, disk)) is None:
         return disk.model_copy(update={"allocated_bytes": None})
-    borders = await _holes(shell, disk)
     hole_bytes = sum(borders[1::2]) - sum(borders[::2])
     return disk.model_copy(update={"allocated_bytes": disk.size_bytes - hole_bytes})
 
@@ -91,7 +92,8 @@ def _describe(disk: SourceDisk, socket: str = "", holes: Sequence[int] = ()) -> 
     }
 
 
-async def _holes(shell: Shell, disk: SourceDisk) -> list[int]:
+async def _holes(shell: Shell, disk: SourceDisk) -> list[int] | None:
+    """Return what :func:`read_holes` does, or None if the disk is locked."""
     mapping = command("vmkfstools", "-t0", Locator.of(disk).descriptor)
     result = await shell.run(
         f"{mapping} | sed -n 1,{MAX_MAP_LINES}p | cut -c 1-{_MAP_COLUMNS}",
@@ -99,7 +101,8 @@ async def _holes(shell: Shell, disk: SourceDisk) -> list[int]:
         seconds=5 * COMMAND_SECONDS,
         limit_bytes=MAX_MAP_LINES * _MAP_COLUMNS + MIB,
     )
-    return await trio.to_thread.run_sync(read_holes, result.text, disk.size_bytes)
+    holes = await trio.to_thread.run_sync(read_holes, result.text, disk.size_bytes)
+    return None if not holes and _LOCKED.search(result.errors + result.text) else holes
 
 
 async def _order(shell: Shell, server: Program, orders: Sequence[object]) -> None:

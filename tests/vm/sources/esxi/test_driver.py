@@ -183,12 +183,17 @@ async def test_a_write_from_another_host_shows_in_the_content_id(source, driver,
 async def test_only_the_written_blocks_of_a_lazy_zeroed_disk_count(source, driver, tmp_path):
     disk = make_disk(tmp_path / "a", 64 * MIB, data={9 * MIB - 1: b"ab", 64 * MIB - 1: b"c"})
     source.make_lazy_zeroed(id := source.define("shop", [disk]))
-    [found] = (await driver.inspect(id)).disks
+    inspection = await driver.inspect(id)
+    assert inspection.disks[0].allocated_bytes == 64 * MIB  # A listing maps no disk.
+    locked = "echo 'Failed to open disk0.vmdk: Failed to lock the file (16392).' >&2; exit 255"
+    with source.replaced("vmkfstools", locked):
+        assert (await driver.measure_data(inspection))[0].allocated_bytes is None
+    [found] = await driver.measure_data(inspection)
     async with driver.serve({tmp_path / "socket": found}):
         assert await equals(tmp_path / "socket", disk)
         assert await data_bytes(tmp_path / "socket") == found.allocated_bytes == 4 * MIB
     await driver.start(id)
-    assert (await driver.inspect(id)).disks[0].allocated_bytes is None
+    assert (await driver.measure_data(await driver.inspect(id)))[0].allocated_bytes is None
 
 
 async def test_a_disk_without_a_map_is_served_whole(source, driver, disk, tmp_path):
