@@ -18,7 +18,7 @@ from novacron.orchestration.frame.peers import ERRORS_BY_CODE, Node, Peers, enco
 from novacron.orchestration.host import Host
 from novacron.orchestration.imports.sources.planner import Plan, Planner, Space, unlisted_vm
 from novacron.orchestration.imports.sources.registry import SourceRegistry
-from novacron.orchestration.imports.sources.requests import ImportFromSource
+from novacron.orchestration.imports.sources.requests import MAX_WAVE_VMS, ImportFromSource
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.scheduler.service import Scheduler
 from novacron.placement.hosts import Host as Candidate
@@ -140,6 +140,9 @@ class Placement:
             for plan in plans:
                 if (vm := plan.vm) is None:
                     continue
+                if len(wave.placed) >= MAX_WAVE_VMS:
+                    refuse_as_too_many(plan)
+                    continue
                 claimed = holders.new_child()
                 if any(one.vm.name.lower() == vm.name.lower() for one in wave.placed):
                     why = f"another of these VMs is also named {vm.name}"
@@ -248,6 +251,11 @@ class Placement:
             warnings=tuple(verdict.warnings),
             spaces=tuple(verdict.spaces),
         )
+
+
+def refuse_as_too_many(plan: Plan) -> None:
+    if not plan.needs:
+        plan.refuse(f"one command imports at most {MAX_WAVE_VMS} VMs", "run it again afterwards")
 
 
 def _needs_without_node(

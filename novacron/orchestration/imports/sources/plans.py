@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
@@ -13,7 +13,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.imports.foreign_imports import describe_plan
 from novacron.orchestration.imports.sources.networks import Segments, choose_networks, mapping_of
 from novacron.orchestration.imports.sources.originals import Originals
-from novacron.orchestration.imports.sources.placement import Placement
+from novacron.orchestration.imports.sources.placement import Placement, refuse_as_too_many
 from novacron.orchestration.imports.sources.planner import Plan, Planner, unlisted_vm
 from novacron.orchestration.imports.sources.registry import SourceRegistry
 from novacron.orchestration.imports.sources.requests import MAX_WAVE_VMS, ImportFromSource
@@ -113,25 +113,12 @@ class Plans:
             for plan in plans.values():
                 if len(request.vms) != 1 and self.imported_as(plan):
                     plan.needs.clear()
-            fresh = [plan for plan in plans.values() if plan.earlier is None]
-            # Those that the listing already rules out must not use up the limit.
-            fresh.sort(key=lambda plan: bool(plan.needs))
-            for plan in fresh[MAX_WAVE_VMS:]:
-                if not plan.needs:
-                    why = f"one command imports at most {MAX_WAVE_VMS} VMs"
-                    plan.refuse(why, "run it again afterwards")
 
-            async def examine(plan: Plan) -> None:
-                async with _asking_about(plan, driver):
-                    id = plan.original.id
+            async def examine(id: str) -> None:
+                async with _asking_about(plans[id], driver):
                     plans[id] = await self._planner.examine(source, driver, id, request)
 
-            await _for_each(fresh[:MAX_WAVE_VMS], examine)
-        beyond = {plan.original.id for plan in fresh[MAX_WAVE_VMS:]}
-        examined = [plan for id, plan in plans.items() if id not in beyond]
-        await self._planner.build(examined, request)
-        _keep_segments_apart(examined, listed, request)
-        await self._placement.place(examined, request)
+            await self._check_in_batches(plans, examine, listed, request)
         ordered = [*plans.values()]
         ordered += [Plan(unlisted_vm(name), "", needs=[error]) for name, error in unknown.items()]
         nics = [nic for vm in chosen if vm.foreign for nic in vm.foreign.nics]
@@ -142,6 +129,36 @@ class Plans:
             if one not in used
         ]
         return ordered
+
+    async def _check_in_batches(
+        self,
+        plans: Mapping[str, Plan],
+        examine: Callable[[str], Awaitable[None]],
+        listed: Sequence[SourceVm],
+        request: ImportFromSource,
+    ) -> None:
+        """Check VMs until a wave is full. One that fails must not use up the limit of every repetition."""
+        waiting = [id for id, plan in plans.items() if plan.earlier is None]
+        waiting.sort(key=lambda id: bool(plans[id].needs))
+        passed: dict[str, list[str]] = {}  # with their warnings from before they were placed
+        while waiting:
+            batch, waiting = waiting[:MAX_WAVE_VMS], waiting[MAX_WAVE_VMS:]
+            await _for_each(batch, examine)
+            await self._planner.build([plans[id] for id in batch], request)
+            # Those of earlier batches are placed again, since they count against this one.
+            warnings = passed | {id: plans[id].warnings for id in batch}
+            for id, lines in warnings.items():
+                plans[id].warnings = [*lines]
+            wave = [plan for id, plan in plans.items() if id in warnings or plan.earlier]
+            _keep_segments_apart(wave, listed, request)
+            await self._placement.place(wave, request)
+            passed = {id: lines for id, lines in warnings.items() if not plans[id].needs}
+            if len(passed) >= MAX_WAVE_VMS or all(plans[id].needs for id in waiting):
+                break
+        for id in waiting:
+            refuse_as_too_many(plans[id])
+        if all(plan.earlier for plan in plans.values()):
+            _keep_segments_apart([*plans.values()], listed, request)  # It names their networks.
 
     async def describe(self, request: ImportFromSource) -> responses.SourceImportPlan:
         plans = await self.make(request)

@@ -3,6 +3,7 @@
 import pytest
 
 from novacron.data_directory import DataDirectory
+from novacron.orchestration.imports.sources import placement, plans
 from novacron.vm.sources.errors import SourceError, SourceUnreachableError
 from novacron.vm.sources.libvirt import Libvirt
 from tests.orchestration.imports.sources.admins import (
@@ -91,6 +92,20 @@ async def test_a_wave_takes_the_vms_that_it_can_and_names_the_rest(
         again = await admin("source.import.plan", all=True)
         assert [vm["name"] for vm in again["vms"] if vm["imported_as"]] == ["web"]
     assert [name for name, id in ids.items() if not has_autostart(old, id)] == ["web"]
+
+
+async def test_only_the_vms_that_pass_count_against_the_limit(root, old, tmp_path, monkeypatch):
+    for module in (placement, plans):
+        monkeypatch.setattr(module, "MAX_WAVE_VMS", 2)
+    define(old, tmp_path, "a-lan", mac="52:54:00:12:34:56")
+    for name in ("b", "c", "d", "e"):
+        define(old, tmp_path, name)
+    async with admin_at(root, old) as admin:
+        vms = (await admin("source.import.plan", all=True, staging_pool="local"))["vms"]
+    assert [vm["name"] for vm in vms if not vm["needs"]] == ["b", "c"]
+    assert ["at most 2 VMs" in str(vm["needs"]) for vm in vms] == [False] * 3 + [True] * 2
+    for vm in vms[1:3]:
+        assert sum("--staging-pool has no effect" in line for line in vm["warnings"]) == 1
 
 
 async def test_a_wave_copies_a_few_at_a_time_and_survives_a_restart(root, old, tmp_path):
