@@ -164,7 +164,14 @@ def test_a_task_that_needs_no_pool_needs_no_whole_disks() -> None:
 
 
 def test_each_task_tells_the_audit_log_which_vms_it_brings() -> None:
-    vms = [{"id": "taken", "is_skipped": False}, {"id": "skipped", "is_skipped": True}]
+    vms = [
+        {"id": id, "name": id, "source_id": id, "source_name": id, **more}
+        for id, more in {
+            "taken": {},
+            "skipped": {"is_skipped": True},
+            "left": {"needs": ["room"]},
+        }.items()
+    ]
     task = Task(kind="any", holds=("first", "second"), arguments={"vms": vms, "restore": "parent"})
     classes = generator.task_classes()
     facts = {kind: facts for kind in classes if (facts := classes[kind].audit_facts(task))}

@@ -412,6 +412,9 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "trial-report.md": {
         "": "tests/orchestration/imports/sources/test_trial_nics.py has this guest"
     },
+    "moving-in-networks.md": {
+        "": "needs VLANs at a source; tests/orchestration/imports/sources/test_segments.py maps them"
+    },
     "from-proxmox.md": {"": "needs Proxmox VE; moving-in.md runs the same commands on libvirt"},
     "from-vmware.md": {"": "needs ESXi; moving-in.md runs the same commands on libvirt"},
     "two-networks.md": {"": "tests/integration/test_second_address.py runs its commands"},
