@@ -38,7 +38,7 @@ def test_the_boot_order_and_the_clock_are_shown_and_kept(cli, tmp_path):
         "clock: local",
         "boot order: net0, root, disk1",
         "root: virtio, 2.0 MiB, from virtio1 (system)",
-        "net0: virtio, bc:24:11:00:00:01, in network user, from net0 (office)",
+        "net0: virtio, bc:24:11:00:00:01, in network user, from net0 (office), still ens18",
     }
 
     assert cli("vm", "import", config, "--network", "user").endswith(LOST)
