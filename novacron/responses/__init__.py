@@ -29,6 +29,7 @@ from novacron.responses.plans import *  # noqa: F403
 from novacron.responses.pools import *  # noqa: F403
 from novacron.responses.projects import *  # noqa: F403
 from novacron.responses.provider import *  # noqa: F403
+from novacron.responses.saved_files import *  # noqa: F403
 from novacron.responses.site_copies import *  # noqa: F403
 from novacron.responses.site_pairings import *  # noqa: F403
 from novacron.responses.sources import *  # noqa: F403

@@ -63,6 +63,7 @@ REQUEST_MODULES = (
     "novacron.orchestration.sites.migration.requests",
     "novacron.orchestration.availability.failover.requests",
     "novacron.orchestration.backups.requests",
+    "novacron.orchestration.saved_files.requests",
     "novacron.orchestration.imports.sources.requests",
     "novacron.orchestration.storage.ceph.requests",
     "novacron.orchestration.storage.lvm.requests",
@@ -88,6 +89,8 @@ SECRET_RESPONSES = frozenset(
         "ProviderTest",
         "ProviderTestBegun",
         "RotatedToken",
+        "SavedFolder",
+        "SavedVolumeList",
         "SiteInvitation",
         "UserSecrets",
     }
