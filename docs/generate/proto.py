@@ -67,7 +67,14 @@ CHUNK = {
         "data": DATA,
         "sha256": {
             "type": "string",
-            "description": "Checksum of all data, in an export's last message.",
+            "description": "Checksum of all data, in a download's last message.",
+        },
+        "name": {"type": "string", "description": "Of saved files, in the first message."},
+        "size_bytes": {"type": "integer", "description": "Likewise, unless it is an archive."},
+        "left_out": {
+            "type": "array",
+            "items": {"type": "string"},
+            "description": "What an archive of saved files lacks, in the last message.",
         },
     },
     "required": ["data", "sha256"],
@@ -76,6 +83,7 @@ DESCRIPTION_OVERRIDES = {
     "EventWatch": "Stream events as they occur. The first message is sent immediately. To resume, pass the last `next` as `after`.",
     "TaskWatch": "Stream a task's current state and every change until the task ends.",
     "ImageUpload": "Upload an image from the client.",
+    "SavedDownload": "Download a file or a folder from a backup, a snapshot or another site's copy.",
     "VmExport": "Export a VM as an archive, for backup or import elsewhere.",
 }
 """Descriptions for methods that their handler's docstring does not fit."""

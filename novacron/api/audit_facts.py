@@ -61,6 +61,10 @@ def note_request(caller: Caller, action: str, access: Access, request: BaseModel
             facts["vms"], facts["vm_count"] = names[:MAX_LISTED_VMS], len(names)
         if action == "source.edit":
             facts["fields"] = sorted(request.model_dump(exclude_defaults=True).keys() - {"source"})
+    elif action == "vm.files":
+        for field in ("target", "snapshot", "site_copy", "volume", "path", "format"):
+            if text := getattr(request, field, None):
+                facts[field] = text
     elif action in ("vm.edit", "network.edit"):
         given = request.model_dump(exclude_unset=True, exclude_none=True).keys()
         if subject := given & {"vm", "network"}:

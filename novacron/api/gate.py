@@ -299,7 +299,9 @@ class ApiGate:
         """Route a WebSocket, upload or download request; return None for any other request."""
         opens = call.method == "GET" and wants_websocket(call.scope["headers"])
         # Check the suffix first, so other GETs skip the lookup. A HEAD must not start an export.
-        downloads = path.endswith("/export") and call.method == "GET" and not call.head
+        downloads = (
+            path.endswith(("/export", "/download")) and call.method == "GET" and not call.head
+        )
         if not opens and not downloads and call.method != "PUT":
             return None
         found = self.streams.find(PREFIX, path)

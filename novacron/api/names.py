@@ -104,7 +104,7 @@ class CallNames(Group):
 
     def for_handler(self, request: Request) -> Request:
         """Return *request* as its handler gets it. Raises as :func:`with_vm_id`."""
-        if kinds_of(self._access.fields).get("vm") != "vm":
+        if kinds_of(self._access.fields).get("vm") != "vm" or vars(request)["vm"] is None:
             return request
         return with_vm_id(self._host.inventory, request)
 

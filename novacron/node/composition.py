@@ -53,6 +53,7 @@ def component_classes() -> list[type[Component]]:
     from novacron.orchestration.nodes.shutdown.component import ClusterShutdown
     from novacron.orchestration.projects.component import Projects
     from novacron.orchestration.promises.component import Promises
+    from novacron.orchestration.saved_files.component import SavedFiles
     from novacron.orchestration.scheduler.component import Scheduling
     from novacron.orchestration.sites.copies.component import SiteCopies
     from novacron.orchestration.sites.migration.component import SiteMigration
@@ -104,6 +105,7 @@ def component_classes() -> list[type[Component]]:
         SiteProtection,
         SiteRecovery,
         SiteMigration,
+        SavedFiles,
         Ceph,
         Lvm,
         Projects,

@@ -2,6 +2,8 @@
 
 from typing import Annotated, Literal, TypedDict
 
+SavedFileKind = Literal["file", "folder", "link", "other"]
+
 
 class SavedDisks(TypedDict):
     """The request fields that mean exactly these disks, also once there are later ones."""
@@ -18,8 +20,8 @@ class SavedDisks(TypedDict):
 class SavedVolume(TypedDict):
     """A partition, logical volume or whole disk. All its text comes from the guest."""
 
-    name: Annotated[str, "Such as `root/2` or `vg0/home`."]
-    file_system: Annotated[str, "Such as ext4 or ntfs; empty if none was recognised."]
+    name: Annotated[str, "Such as `root.part2` or `vg0:home`."]
+    file_system: Annotated[str, "Such as ext4, ntfs, luks or unknown."]
     label: Annotated[str, "The file system's label, or empty."]
     size_bytes: Annotated[int, "The volume's size."]
     problem: Annotated[str | None, "Why it cannot be read; null if it can."]
@@ -42,16 +44,18 @@ class SavedFile(TypedDict):
 
     name: str
     """`%`, control characters and bytes that are not UTF-8 are written as `%XX`."""
-    kind: Annotated[Literal["file", "folder", "link", "other"], "`link` is a symbolic link."]
+    kind: Annotated[SavedFileKind, "`link` is a symbolic link."]
     size_bytes: Annotated[int, "A file's size, with its holes."]
     modified_at: Annotated[float, "When it was last changed, in seconds since the epoch."]
     mode: Annotated[int, "Its permission bits."]
     link_target: Annotated[str | None, "Where a link points, written like `name`."]
+    problem: Annotated[str | None, "Why it cannot be read; null if it can."]
 
 
 class SavedFolder(TypedDict):
     """A page of a folder's entries."""
 
     path: Annotated[str, "The folder's path."]
-    entries: Annotated[list[SavedFile], "The entries."]
+    entries: Annotated[list[SavedFile], "The entries, in the order of their names' bytes."]
+    total: Annotated[int, "How many entries the whole folder has."]
     next_cursor: Annotated[str | None, "The `cursor` of the next page; null on the last."]

@@ -19,7 +19,6 @@ Kind = Literal["unary", "watch", "upload", "download", "duplex"]
 
 # Long-polling operations and their server-streaming methods.
 WATCHES = {"event.list": "EventWatch", "task.read": "TaskWatch"}
-DOWNLOADS = frozenset({"vm.export"})  # Streams to which the client sends nothing.
 
 
 class GrpcMethod(Record):
@@ -46,7 +45,7 @@ def list_grpc_methods(
     for row in streams:
         if row.name == "event.follow":
             continue  # Covered by EventWatch, with typed messages.
-        kind: Kind = "upload" if row.uploads else "download" if row.name in DOWNLOADS else "duplex"
+        kind: Kind = "upload" if row.uploads else "download" if row.downloads else "duplex"
         yield GrpcMethod(to_camel_case(row.name), kind, row)
 
 

@@ -35,6 +35,7 @@ from novacron.api.operations.plans import with_plans
 from novacron.api.operations.projects import ProjectOperations
 from novacron.api.operations.provider import IdentityProvider
 from novacron.api.operations.replicas import Replicas
+from novacron.api.operations.saved_files import SavedFileOperations
 from novacron.api.operations.shared_state import SharedState
 from novacron.api.operations.site_copies import SiteCopyOperations
 from novacron.api.operations.site_migration import SiteMigrationOperations
@@ -76,6 +77,7 @@ _GROUPS = (
     Usage,
     BackupOperations,
     BackupAdministration,
+    SavedFileOperations,
     SourceAdministration,
     SourceImportOperations,
     AddedPoolAdministration,

@@ -35,6 +35,7 @@ TAGS: Final = (
     Tag("pools", "pool", "The storage pools that hold disks and images."),
     Tag("trash", "trash cluster.trash", "Deleted VMs and disks, until they are purged."),
     Tag("backups", "backup", "Backups, their targets and their schedules."),
+    Tag("files", "saved", "Single files from backups, snapshots and the copies of another site."),
     Tag("sources", "source", "Other hypervisors, and the import of their VMs."),
     Tag("replicas", "replica", "Copies of a VM's disks on another node, for fail-over."),
     Tag("sites", "site", "Paired clusters, and the protection and recovery of VMs there."),

@@ -147,6 +147,11 @@ def _describe_file_call(row: StreamOperation) -> Object:
             "requestBody": {"required": True, "content": _FILE},
             "responses": {"202": started, "default": _ERROR},
         }
+    if row.names_file:
+        return call | {
+            "description": "A file, or a folder as an archive. If that fails midway, the connection is aborted.",
+            "responses": {"200": {"description": "The file", "content": _FILE}, "default": _ERROR},
+        }
     return call | {
         "description": "The VM as a tar archive. If the export fails midway, the connection is aborted.",
         "responses": {"200": {"description": "The archive", "content": _FILE}, "default": _ERROR},

@@ -43,6 +43,7 @@ from novacron.api.websocket.consoles import SerialConsolesByVm
 from novacron.api.websocket.download import HttpDownload
 from novacron.api.websocket.feed import EventFeed
 from novacron.api.websocket.remote import relay
+from novacron.api.websocket.saved_files import SavedFileDownload
 from novacron.api.websocket.upload import HttpUpload
 from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, problem_document, wants_websocket
@@ -92,6 +93,7 @@ class StreamOperation(Record):
     uploads: bool = False  # Whether the data can also be a PUT body, which is four times as fast.
     resumable: bool = False  # Whether clients can resume, so a slow reader may be disconnected.
     downloads: bool = False  # Whether a plain GET returns the data as its body.
+    names_file: bool = False  # Whether its first message has the file's `name` and `size_bytes`.
 
     @property
     def access(self) -> Access:
@@ -238,6 +240,15 @@ class Streams(Group):
             row("vm.screen", "vm.console", one + "/screen", self.screen, "OfVm"),
             row("vm.port", "vm.connect", one + "/port/{port}", self.port, "OpenPort"),
             row("vm.export", "vm.export", one + "/export", self.export_vm, "OfVm", downloads=True),
+            row(
+                "saved.download",
+                "vm.files",
+                "/saved-files/download",
+                SavedFileDownload(self._services).download,
+                "DownloadSavedFiles",
+                downloads=True,
+                names_file=True,
+            ),
             row("vm.import", "vm.create", "/vms/import", self.import_vm, "SendVm", True),
             row(
                 "image.upload",
@@ -287,7 +298,8 @@ class Streams(Group):
                 raise StoppingError(STOPPED)
             return
         if downloaded:
-            if not await HttpDownload(scope, receive, send).run(work, guard):
+            download = HttpDownload(scope, receive, send, names_file=row.names_file)
+            if not await download.run(work, guard):
                 raise StoppingError(STOPPED)
             return
 

@@ -18,12 +18,12 @@ from novacron.vm.backups.index import Backup
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import BackupChain
 
-Use = Literal["restore", "attach"]
+Use = Literal["restore", "attach", "browse"]
 SPEC_VERSION_WITH_HOLDS: Final = 5
 
 
 class Hold(SharedRecord):
-    """The key is the VM's id, a dot, and the use."""
+    """The key is the id of the VM or, to browse, of the reader; a dot; and the use."""
 
     node: str
     vm_name: str
@@ -81,6 +81,15 @@ class BackupHolds:
     def is_attached(self, id: str) -> bool:
         return f"{id}.attach" in self._cluster.view(HOLDS)
 
+    def browsing_node(self, target: str, backup: str) -> str:
+        """Return the id of another node that is up and has a reader for *backup*, or ""."""
+        holds = (one for one in self._cluster.view(HOLDS).values() if one.use == "browse")
+        nodes = {one.node for one in holds if (one.target, one.backup) == (target, backup)}
+        return min(nodes & self._others_up(), default="")
+
+    def _others_up(self) -> set[str]:
+        return {one.node.id for one in self._neighbours.cached() if one.status == "up"}
+
     def own_vm_ids(self, use: Use) -> list[str]:
         return [
             key.removesuffix(f".{use}")
@@ -100,6 +109,8 @@ class BackupHolds:
             hold
             for key, hold in holds.items()
             if hold.node in nodes or key.partition(".")[0] in vms
+            # A reader ends with its node.
+            if hold.use != "browse" or not self._neighbours.why_down(hold.node)
         ]
 
     async def files(self) -> set[str]:
@@ -122,6 +133,9 @@ class BackupHolds:
             name = hold.vm_name
             if reader and project_of(reader) != project_of(name):
                 why, remedy = "is in use by a VM of another project", "ask an administrator"
+            elif hold.use == "browse":
+                why = "is open for reading single files"
+                remedy = "try again five minutes after the last listing or download"
             elif hold.use == "attach":
                 why, remedy = f"is attached to {name}", f"novacron backup detach {name}"
             else:

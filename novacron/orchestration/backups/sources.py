@@ -17,7 +17,7 @@ from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.spec import BackupChain
 from novacron.vm.storage.backup_chains import ATTACH_SOCKET, RESTORE_SOCKET
 
-_SOCKETS: Final = {"restore": RESTORE_SOCKET, "attach": ATTACH_SOCKET}
+_SOCKETS: Final = {"restore": RESTORE_SOCKET, "attach": ATTACH_SOCKET, "browse": ATTACH_SOCKET}
 
 kept_locations: Final = KeptSecrets("restore-", Location, "a live restore's target")
 

@@ -58,6 +58,7 @@ class BackupServices(FeatureServices):
         library = BackupLibrary(
             context.cluster, host.inventory, nodes.neighbours, cache, node, cluster_id=cluster_id
         )
+        self.library = library
         self.locks = TargetLocks(library, copies, context.peers, host.tasks)
         self.probes = TargetProbes(library, context)
         self.targets = BackupTargets(library, host.tasks)

@@ -115,6 +115,12 @@ class GuestCapacity:
             )
             raise
 
+    def has_memory_for(self, vm: Vm, running: Iterable[Vm], *, reserve: bool) -> bool:
+        """Return whether a brief helper VM fits, if need be in the *reserve*. Notes no shortage."""
+        others = list(running)
+        limit_bytes = self.memory_limit_bytes if reserve else self.limit_bytes_for(len(others) + 1)
+        return self.committed_bytes(others) + vm.memory_bytes <= limit_bytes
+
     def _check_free(
         self, vm: Vm, running: Iterable[Vm], *, with_caches: bool, uses_reserve: bool
     ) -> None:

@@ -69,7 +69,7 @@ class ListSavedFolder(OfSavedDisks):
     volume: VolumeName
     path: GuestPath = "/"
     cursor: str | None = Field(
-        None, max_length=1024, description="The `next_cursor` of the previous page."
+        None, max_length=3 * 1024, description="The `next_cursor` of the previous page."
     )
     limit: int = Field(200, ge=1, le=MAX_PAGE_ENTRIES, description="The most entries in the page.")
     wait: float = Field(

@@ -112,6 +112,7 @@ RULES: dict[str, Rule] = {
             "console",
             "connect",
             "export",
+            "files",
         )
     },
     "network.read": Rule(Role.VIEWER),
@@ -369,6 +370,7 @@ RULES: dict[str, Rule] = {
     # Whether a node can use a backup target, and whether a restic of its own holds a lock there.
     "backup.probe": Rule(None, node=True),
     "backup.lock_holders": Rule(None, node=True),
+    "files.offer": Rule(None, node=True),  # Whether a node can start a reader for single files.
     # Whether a node can use a Ceph pool, a source or an alert receiver that the cluster has stored.
     "ceph.try": Rule(None, node=True),
     "source.try": Rule(None, node=True),

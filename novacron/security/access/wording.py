@@ -168,6 +168,7 @@ ACTIVITIES: Final = {
     "vm.edit": "changing a VM",
     "vm.exec": "running a command in a guest",
     "vm.export": "exporting a VM",
+    "vm.files": "reading the files in a backup or a snapshot",
     "vm.firewall.add": "adding a firewall rule",
     "vm.firewall.edit": "changing a VM's firewall",
     "vm.firewall.remove": "removing a firewall rule",

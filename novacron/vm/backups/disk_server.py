@@ -56,8 +56,11 @@ class DiskServer:
         return has_files and self._runs_for(location)
 
     def _runs_for(self, location: Location) -> bool:
-        is_running = self._process is not None and self._process.poll() is None
-        return is_running and location == self._location
+        return self.is_running and location == self._location
+
+    @property
+    def is_running(self) -> bool:
+        return self._process is not None and self._process.poll() is None
 
     def disk_bytes(self, chain: BackupChain) -> int:
         """Return the size of the disk that a served chain holds."""

@@ -322,6 +322,12 @@ class Administration:
             "held": next((one for one in overview["held"] if one["id"] == found.vm_id), None),
         }
 
+    async def held_copy(self, request: OfSiteCopy) -> tuple[Copy, str]:
+        """Return a copy that this site holds, and the name of the site that sends it."""
+        found = await self._find(request, held_only=True)
+        key = copy_key(found.pairing.id, found.vm_id)
+        return self._cluster.view(COPIES)[key], found.pairing.name
+
     async def rounds(self, request: OfSiteCopy) -> responses.SiteRoundList:
         """List the rounds of a copy that this site holds, or else of one that it sends."""
         found = await self._find(request, held_only=False)

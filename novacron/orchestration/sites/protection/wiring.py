@@ -38,7 +38,7 @@ class ProtectionServices(FeatureServices):
         storage: StorageServices,
         neighbours: Neighbours,
     ) -> None:
-        self._copies = copies
+        self.copies = copies
         self.rounds = RoundSender(
             host,
             storage.temporary_snapshots,
@@ -61,9 +61,9 @@ class ProtectionServices(FeatureServices):
 
         The caller holds the VM. Raises NovaCronError.
         """
-        partner = self._copies.sites.pairing(pairing)
+        partner = self.copies.sites.pairing(pairing)
         # The first round brings the partner's own policy.
-        async with self._copies.copies.seeding(partner, vm, DEFAULT_POLICY) as found:
+        async with self.copies.copies.seeding(partner, vm, DEFAULT_POLICY) as found:
             if found is not None:
                 stored, limit_bytes = found
                 await self.rounds.seed(vm.id, partner.id, stored, round_id, limit_bytes=limit_bytes)
