@@ -17,6 +17,11 @@ from bench.harness import ROOT, BenchError
 
 LAB = ROOT / ".lab"
 _GO_MODULE = ROOT / "integrations/opentofu/go.mod"
+_UNPACK = """
+[ $# = 0 ] || needed=$(apt-get --simulate --no-install-recommends install "$0" "$@")
+apt-get -q download $(printf '%s\\n' "$0" "$@" $(echo "$needed" | awk '/^Inst/ {print $2}') | sort -u)
+for file in ./*.deb; do dpkg-deb --extract "$file" root; done
+"""
 
 
 class MissingProgramError(BenchError):
@@ -45,17 +50,19 @@ def from_conda_forge(package: str, program: str, version: str = "") -> Path:
     return path
 
 
-def unpacked_from_debian(package: str) -> Path:
-    """Return the root of a package's files, for one whose installation would start a service."""
+def unpacked_from_debian(package: str, *companions: str) -> Path:
+    """Return the root of a package's files, for one whose installation would start a service.
+
+    With *companions*, it also has those, and what all of them need and this machine lacks.
+    """
     root = LAB / f"debian-{package}"
     LAB.mkdir(exist_ok=True)
     with (LAB / f"{root.name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not root.exists():
             with tempfile.TemporaryDirectory(dir=LAB) as folder:
-                script = 'apt-get -q download "$0" && dpkg-deb --extract ./*.deb root'
                 done = subprocess.run(
-                    ["sh", "-c", script, package],
+                    ["sh", "-ec", _UNPACK, package, *companions],
                     cwd=folder,
                     capture_output=True,
                     text=True,

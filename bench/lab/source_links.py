@@ -52,8 +52,8 @@ class Relay:
 
     host = "127.0.0.1"
 
-    def __init__(self, source: Namespace) -> None:
-        self._source = source
+    def __init__(self, source: Namespace, source_port: int = SSH_PORT) -> None:
+        self._source, self._source_port = source, source_port
         self._listener = socket.create_server((self.host, 0))
         self.port = self._listener.getsockname()[1]
         self.received_bytes = 0
@@ -101,7 +101,7 @@ class Relay:
                 with self._source.entered():
                     far = socket.socket()
                 self._sockets += [near, far]
-                if far.connect_ex((self.host, SSH_PORT)):
+                if far.connect_ex((self.host, self._source_port)):
                     near.close()
                     continue
                 for end in (near, far):

@@ -1,0 +1,1 @@
+"""Real directories for the tests of logins: Samba as a domain controller, and OpenLDAP."""
