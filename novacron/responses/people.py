@@ -67,6 +67,13 @@ class DeviceLogin(TypedDict):
     expires_in_seconds: float
 
 
+class Namesake(TypedDict):
+    """Another user who may be the same person, and who has access or is disabled."""
+
+    name: str
+    disabled: bool
+
+
 class UserView(TypedDict):
     """A person who may log in."""
 
@@ -87,6 +94,8 @@ class UserView(TypedDict):
     """Whether the user must replace the password at the next login."""
     created_tokens: NotRequired[UserTokens | None]
     """Only of a user who was just removed: their tokens. The active ones are still valid."""
+    namesakes: NotRequired[list[Namesake]]
+    """Not in lists: users with the same subject, or the same name but for a suffix."""
 
 
 class AccountView(TypedDict):

@@ -67,6 +67,12 @@ class AccountConflictError(ApiError, ConflictError):
     code = "login.conflict"
 
 
+class LastAdministratorError(ApiError, ConflictError):
+    """The change would lock out every administrator, and was not forced."""
+
+    code = "login.last_administrator"
+
+
 class TemporaryPasswordError(ApiError, ConflictError):
     """The password is right, but opens a login only together with a new one."""
 

@@ -20,6 +20,7 @@ from novacron.api.logins.errors import (
     AccountNotFoundError,
 )
 from novacron.api.logins.ledger import MAX_PURGED
+from novacron.api.logins.namesakes import namesakes, with_same_subject
 from novacron.api.logins.person import has_roles, live_grants, project_roles
 from novacron.api.logins.records import (
     CREDENTIALS,
@@ -61,7 +62,15 @@ class Grants:
 
     async def read_user(self, name: str) -> responses.UserView:
         await self._accounts.load()
-        return self._describe(name, existing(name, self._accounts.view(USERS).get(name)))
+        users = self._accounts.view(USERS)
+        user = existing(name, users.get(name))
+        described = self._describe(name, user)
+        others: list[responses.Namesake] = [
+            {"name": other, "disabled": users[other].disabled}
+            for other in namesakes(users, name, user)
+            if users[other].disabled or self._accounts.rights(users[other]).allow_anything
+        ]
+        return {**described, "namesakes": others} if others else described
 
     async def edit_user(self, name: str, role: str | None, disabled: bool | None) -> None:
         """Set the cluster role ("none" removes it) and whether the user is disabled; None keeps."""
@@ -71,6 +80,24 @@ class Grants:
         if disabled is not None:
             fields["disabled"] = disabled
         await self._change_user(name, lambda user: user.model_copy(update=fields))
+        if disabled:
+            await self._disable_same_subject(name)
+
+    async def _disable_same_subject(self, name: str) -> None:
+        """End the access that the person has as a user of another issuer."""
+        collections = await self._accounts.writable()
+        with quorum_needed():
+            users = await collections.read_all(USERS, within=QUORUM_TIMEOUT_SECONDS)
+        user = existing(name, users.get(name))
+        for other in with_same_subject(users, name, user):
+
+            def plan(account: Account, other: str = other) -> Changes:
+                if account.user is None or account.user.subject != user.subject:
+                    return []
+                disabled = without_logins(account.user).model_copy(update={"disabled": True})
+                return [USERS.put(other, disabled)]
+
+            await self._accounts.update(other, plan)
 
     async def remove_user(self, name: str) -> responses.UserView:
         removed = await self.read_user(name)

@@ -9,12 +9,12 @@ Until its next login, a moved record has two more fields, which those voters kee
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 from novacron.api.logins.accounts import without_logins
 from novacron.api.logins.errors import NoAccessError
+from novacron.api.logins.namesakes import MAX_STEM_CHARS, stem_of
 from novacron.api.logins.records import User
 from novacron.record import Record
 
@@ -75,8 +75,7 @@ def check_not_disabled(
 
 def _is_named(user: str, claimed: set[str]) -> bool:
     """Return whether the name *user* came from one of *claimed*, perhaps with a suffix."""
-    suffixed = re.fullmatch(r"(.+)-[0-9a-f]{8}", user)
-    return user in claimed or bool(suffixed and suffixed[1] in {name[:55] for name in claimed})
+    return user in claimed or stem_of(user) in {name[:MAX_STEM_CHARS] for name in claimed}
 
 
 class Moves(Record):

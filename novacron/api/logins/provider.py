@@ -25,6 +25,7 @@ from novacron.api.logins.errors import (
 )
 from novacron.api.logins.lanes import Lanes
 from novacron.api.logins.ledger import Attempt, Ledger
+from novacron.api.logins.namesakes import MAX_STEM_CHARS
 from novacron.api.logins.person import project_roles
 from novacron.api.logins.provider_settings import SECRET_CONTEXTS, ProviderAdministration
 from novacron.api.logins.records import GROUPS, USERS, User, group_key
@@ -270,7 +271,7 @@ class ProviderLogins:
         if name and name not in users:
             return name
         suffix = hashlib.sha256(repr(arrival.identity).encode()).hexdigest()[:8]
-        return f"{name[:55] or 'user'}-{suffix}"
+        return f"{name[:MAX_STEM_CHARS] or 'user'}-{suffix}"
 
     def _groups_of(self, arrival: _Arrival) -> tuple[str, ...]:
         """Return the groups to store; if there are too many, above all those that have a role."""

@@ -17,10 +17,12 @@ from novacron.api.logins.errors import (
     AccountInvalidError,
     AccountNotFoundError,
 )
+from novacron.api.logins.last_administrator import check_an_administrator_stays
 from novacron.api.logins.oidc import Settings
-from novacron.api.logins.records import PROVIDER_KEY, PROVIDERS, USERS, Provider
+from novacron.api.logins.records import GROUPS, PROVIDER_KEY, PROVIDERS, USERS, Provider, User
 from novacron.cluster.state.store import MAX_CHANGES, MAX_COMMIT_BYTES, Expect, Put
 from novacron.egress import proxies
+from novacron.security.access.roles import Role
 from novacron.tasks import conditions
 
 if TYPE_CHECKING:
@@ -50,8 +52,14 @@ class ProviderAdministration:
     async def read(self) -> responses.ProviderView:
         return _describe(await self.current())
 
-    async def remove(self) -> responses.ProviderView:
+    async def remove(self, *, force: bool) -> responses.ProviderView:
         removed = await self.read()
+        if not force:
+            await check_an_administrator_stays(
+                self._accounts,
+                "remove the identity provider",
+                lambda _, user: user.issuer == removed["issuer"],
+            )
         while True:  # Until the request's deadline.
             unchanged = await self._check_condition()
             if await self._accounts.commit(unchanged, [PROVIDERS.delete(PROVIDER_KEY)]):
@@ -70,7 +78,7 @@ class ProviderAdministration:
         return [PROVIDERS.expect(PROVIDER_KEY, revision)]
 
     async def change(
-        self, given: Given, *, keep_others: bool, carry_from: str, dry_run: bool
+        self, given: Given, *, keep_others: bool, carry_from: str, dry_run: bool, force: bool
     ) -> responses.ProviderView:
         """Store the provider, once it has shown its metadata and keys.
 
@@ -92,6 +100,11 @@ class ProviderAdministration:
         moves = issuers.plan_moves(users, after.issuer, carry_from)
         if carry_from and not moves.carried and not moves.taken:
             _check_nobody_is_left_behind(users, before, after, carry_from)
+        is_new = before is None or before.issuer != after.issuer
+        is_other_client = before is not None and before.client_id != after.client_id
+        new_subjects = metadata.is_pairwise and is_other_client and not is_new
+        if before and (is_new or new_subjects) and not (dry_run or force):
+            await self._check_an_administrator_returns(before.issuer, moves)
         if not dry_run:
             sealed = {
                 name: await self._accounts.seal(str(given[name]), context)
@@ -103,12 +116,10 @@ class ProviderAdministration:
             builds_on_stored = keep_others or conditions.is_conditional("identity provider")
             unchanged = [PROVIDERS.expect(PROVIDER_KEY, revision)] if builds_on_stored else []
             await self._store(after, unchanged, users, moves)
-        is_new = before is None or before.issuer != after.issuer
-        is_other_client = before is not None and before.client_id != after.client_id
         change: responses.ProviderChange = {
             "settings": _differences(before, after, given) if before else [],
             "new_issuer": is_new,
-            "new_subjects": metadata.is_pairwise and is_other_client and not is_new,
+            "new_subjects": new_subjects,
             "has_device_flow": metadata.device_authorization_endpoint is not None,
             "carried_over": moves.carried,
             "not_carried_over": moves.taken,
@@ -116,6 +127,19 @@ class ProviderAdministration:
             "former_issuers": _former_issuers(users, after.issuer, moves),
         }
         return {**_describe(after), "change": change}
+
+    async def _check_an_administrator_returns(self, issuer: str, moves: issuers.Moves) -> None:
+        """The people of *issuer* who are not carried over return with their groups' roles alone."""
+        groups = self._accounts.view(GROUPS).values()
+        admin_groups = {group.name for group in groups if group.role is Role.ADMIN}
+
+        def loses_role(name: str, user: User) -> bool:
+            returns = name in moves.carried or not admin_groups.isdisjoint(user.groups)
+            return user.issuer == issuer and not returns
+
+        await check_an_administrator_stays(
+            self._accounts, "make new users of the identity provider's people", loses_role
+        )
 
     async def _store(
         self,

@@ -306,7 +306,8 @@ class Users(_People):
     @operation("user.edit", "PATCH /users/{user}", at_voter="any")
     @closed()
     async def edit(self, caller: Caller, request: requests.EditUser) -> responses.UserView:
-        """Change a user's role in the cluster, or disable the user. It applies to open logins."""
+        """Change a user's role in the cluster, or disable the user. It applies to open logins.
+        Disabling also disables the users who have the same subject at another issuer."""
         changed = request.model_dump(exclude_none=True, exclude={"user"}).items()
         caller.target = " ".join(
             [f"user:{request.user}", *(f"{k}={v}".lower() for k, v in changed)]

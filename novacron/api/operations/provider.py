@@ -47,13 +47,19 @@ class IdentityProvider(Group):
         keep_others: bool,
     ) -> responses.ProviderView:
         given = request.model_dump(
-            exclude={"carry_over_from", "dry_run"}, exclude_unset=True, exclude_none=True
+            exclude={"carry_over_from", "dry_run", "force"}, exclude_unset=True, exclude_none=True
         )
         carry_from = request.carry_over_from.strip()
         if carry_from:
             caller.facts["carry_over_from"] = carry_from
+        # A token outlasts the change, and can still carry the users over afterwards.
+        force = request.force or caller.person is None
         provider = await (await self._provider()).settings.change(
-            given, keep_others=keep_others, carry_from=carry_from, dry_run=request.dry_run
+            given,
+            keep_others=keep_others,
+            carry_from=carry_from,
+            dry_run=request.dry_run,
+            force=force,
         )
         caller.target = provider["issuer"]
         if (change := provider["change"]) and change["settings"]:
@@ -64,9 +70,12 @@ class IdentityProvider(Group):
 
     @operation("provider.remove", "DELETE /provider", at_voter="any")
     @closed()
-    async def remove(self, caller: Caller, request: Nothing) -> responses.ProviderView:
-        """Remove the identity provider. Its users lose their access."""
-        return await (await self._provider()).settings.remove()
+    async def remove(
+        self, caller: Caller, request: requests.RemoveProvider
+    ) -> responses.ProviderView:
+        """Remove the identity provider. Its users lose their access. It is refused if that
+        locks out every administrator, unless it is forced."""
+        return await (await self._provider()).settings.remove(force=request.force)
 
     @operation("provider.test.begin", "POST /provider/test", action="provider.test", at_voter="any")
     @closed()

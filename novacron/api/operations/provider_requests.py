@@ -8,6 +8,8 @@ from novacron.api.operations.login_requests import Verifier
 _TEXT = r"^[^\x00-\x1f\x7f]*$"
 _URL = "^https?://[!-~]+$"
 _CARRY_OVER = "A former issuer. Each of its users becomes the person with the same subject at this provider. Give it only if the provider is the same, under a new URL."
+_FORCE = "Go ahead even if no user keeps the role admin, which otherwise gets the error `login.last_administrator`."
+_FORCE_CHANGE = f"{_FORCE} A token needs no force."
 _DRY_RUN = "Only check the provider, and report what would change."
 
 
@@ -57,6 +59,7 @@ class SetProvider(Request):
     )
     carry_over_from: str = Field("", max_length=500, description=_CARRY_OVER)
     dry_run: bool = Field(False, description=_DRY_RUN)
+    force: bool = Field(False, description=_FORCE_CHANGE)
 
 
 class EditProvider(Request):
@@ -97,6 +100,13 @@ class EditProvider(Request):
     )
     carry_over_from: str = Field("", max_length=500, description=_CARRY_OVER)
     dry_run: bool = Field(False, description=_DRY_RUN)
+    force: bool = Field(False, description=_FORCE_CHANGE)
+
+
+class RemoveProvider(Request):
+    """The removal of the provider."""
+
+    force: bool = Field(False, description=_FORCE)
 
 
 class BeginProviderTest(Request):

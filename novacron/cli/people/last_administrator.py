@@ -1,11 +1,13 @@
-"""Asks the last administrator before they give up their own role, or that of their group."""
+"""Asks before a change to a user, a group or a source of logins that leaves no administrator."""
 
 from __future__ import annotations
 
 import argparse
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from novacron.cli.client import NodeClient, client_for
+from novacron.cli.client_errors import NodeRefusedError
 from novacron.cli.output.result import can_ask, confirmed
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError
@@ -14,6 +16,26 @@ if TYPE_CHECKING:
     from novacron import responses
 
 _AFTERWARDS: Final = "Afterwards, making an administrator needs an admin token, or root on a voter."
+
+_Response = TypeVar("_Response")
+
+
+def send_or_confirm_lockout(
+    args: argparse.Namespace, send: Callable[[bool], _Response]
+) -> _Response:
+    """Call ``send(force)``; with force only after the node has refused to lock out everybody.
+
+    That takes ``--yes`` or an answer. Nodes of release 290191266 know no force, and never refuse.
+    """
+    try:
+        return send(False)
+    except NodeRefusedError as error:
+        if error.node_code != "login.last_administrator":
+            raise
+        question = f"{cell(error.why[:1].upper() + error.why[1:])}. {_AFTERWARDS}\nGo ahead anyway?"
+        if not args.yes and not (can_ask(args) and confirmed(question)):
+            raise
+    return send(True)
 
 
 def confirm_if_last_administrator(

@@ -10,7 +10,7 @@ from novacron.cli.command import CONNECTED_NODE, Command, Group
 from novacron.cli.options import YES, argument, flag, one_of, option, together
 from novacron.cli.output.tables import cell, pairs
 from novacron.cli.people.last_administrator import confirmed_group_change
-from novacron.cli.people.provider_changes import edit_provider, set_provider
+from novacron.cli.people.provider_changes import edit_provider, remove_provider, set_provider
 from novacron.cli.people.provider_trial import try_login
 from novacron.cli.people.users import ROLES, format_roles
 
@@ -57,6 +57,7 @@ _CARRY_OVER = one_of(
     ),
     flag("--no-carry-over", "with a new issuer, do not ask whether to keep the users", newer=True),
 )
+_LOCK_OUT = flag("--yes", "go ahead even if that locks out every administrator")
 
 COMMANDS = [
     Group(
@@ -80,6 +81,7 @@ COMMANDS = [
             _SETTINGS,
             _DEVICE_PUBLIC,
             _CARRY_OVER,
+            _LOCK_OUT,
         ),
         Command(
             "edit - Change some settings of the provider",
@@ -98,6 +100,7 @@ COMMANDS = [
                 _DEVICE_PUBLIC,
             ),
             _CARRY_OVER,
+            _LOCK_OUT,
         ),
         Command(
             "test - Try a login, and show its claims and roles",
@@ -111,12 +114,10 @@ COMMANDS = [
         ),
         Command(
             "remove - Remove the provider",
-            "Remove the identity provider. The logins of its users end at once.",
+            "Remove the identity provider. The logins of its users end at once. If no administrator would be\nleft, it asks on a terminal, and otherwise needs --yes.",
             {"novacron provider remove": ""},
-            Call(
-                "DELETE /provider",
-                "removed the identity provider; its users are kept, but cannot log in",
-            ),
+            remove_provider,
+            _LOCK_OUT,
         ),
         reach=CONNECTED_NODE,
         default="show",

@@ -1,4 +1,4 @@
-"""``novacron provider set`` and ``edit``, which say what they do to the settings and the users."""
+"""``novacron provider set``, ``edit`` and ``remove``, which say what they do to the users."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from novacron.cli.client import client_for
 from novacron.cli.client_errors import NodeRefusedError
 from novacron.cli.output.result import can_ask, confirmed, print_result, print_warning
 from novacron.cli.output.tables import cell
+from novacron.cli.people.last_administrator import send_or_confirm_lockout
 from novacron.cli.people.prompts import ask, require_confidential
 from novacron.cli.stored import ArgumentError
 from novacron.parsing.text import decode, format_count
@@ -71,6 +72,15 @@ def edit_provider(args: argparse.Namespace) -> int:
     return _change(args, body, send, "changed")
 
 
+def remove_provider(args: argparse.Namespace) -> int:
+    client = client_for(args)
+    removed: responses.ProviderView = send_or_confirm_lockout(
+        args, lambda force: client.delete("provider?force=true" if force else "provider")
+    )
+    text = "removed the identity provider; its users are kept, but cannot log in"
+    return print_result(args, removed, text)
+
+
 def _given(args: argparse.Namespace) -> Body:
     body: Body = {name: value.strip() for name in _TEXTS if (value := vars(args)[name]) is not None}
     if args.provider_ca is not None:
@@ -111,7 +121,9 @@ def _change(
     # It asks first, since the change ends the login of an administrator who is such a user.
     if "issuer" in body and not is_decided and can_ask(args):
         body |= _ask_to_carry_over(body, send)
-    provider = send(body)
+    provider = send_or_confirm_lockout(
+        args, lambda force: send(body | {"force": True} if force else body)
+    )
     return print_result(args, provider, _report(args, provider, verb, body))
 
 

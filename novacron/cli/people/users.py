@@ -183,20 +183,29 @@ def _format_user(args: argparse.Namespace, user: responses.UserView) -> str:
             "created": format_time(user["created_at"]),
             "last login": format_time(user["last_login_at"]),
         }
-    )
+    ) + _format_namesakes(user)
 
 
 def _format_changed(args: argparse.Namespace, user: responses.UserView) -> str:
     if user["disabled"]:
-        return f"{cell(user['name'])} is disabled"
-    return f"roles of {cell(user['name'])}: {cell(format_roles(user['cluster_role'], user['projects']))}"
+        return f"{cell(user['name'])} is disabled{_format_namesakes(user)}"
+    roles = format_roles(user["cluster_role"], user["projects"])
+    return f"roles of {cell(user['name'])}: {cell(roles)}{_format_namesakes(user)}"
+
+
+def _format_namesakes(user: responses.UserView) -> str:
+    return "".join(
+        f"\nThe user {cell(one['name'])} may be the same person, and "
+        + ("is disabled." if one["disabled"] else "still has access.")
+        for one in user.get("namesakes") or ()
+    )
 
 
 def _format_removed(args: argparse.Namespace, user: responses.UserView) -> str:
     text = f"removed user {cell(user['name'])}, and ended their logins"
     if user["source"] == "provider":
         text += "\nThey can log in again for as long as one of their groups has a role."
-    return text
+    return text + _format_namesakes(user)
 
 
 def edit_user(args: argparse.Namespace) -> int:

@@ -7,15 +7,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 from novacron.api.logins import provider_settings
 from novacron.api.logins.accounts import Accounts, no_quorum_error
 from novacron.api.logins.records import USERS
-from novacron.cli.people import provider_changes
+from novacron.cli.people import last_administrator, provider_changes
 from novacron.cluster.state.component import StateComponent
 from tests.api.calling import on_record
+from tests.api.logins.people import PASSWORD, Visitor, services_of
 from tests.api.logins.people import patience as patience
-from tests.api.logins.people import services_of
 from tests.api.logins.test_provider import as_declared
 from tests.cli.people.console import Console, console_of
 from tests.identity_provider_profiles import DEVICE_SECRET, PAGE, SECRET, Person, Standard, serving
@@ -154,7 +155,7 @@ async def test_a_new_issuer_keeps_the_disabled_out_and_carries_over_on_request(
 
             # Nor does the subject get the roles of a disabled user who is enabled later.
             await company.begin()
-            await admin.ok("DELETE /provider")
+            await run("provider remove --yes")
             await admin.ok("POST /provider", **company.move("/second"))
             await company.check_mal_is_out()
             assert (await admin.ok("PATCH /users/mal", disabled=False))["cluster_role"] is None
@@ -213,3 +214,82 @@ async def test_a_new_issuer_keeps_the_disabled_out_and_carries_over_on_request(
             again = await admin.ok("POST /provider", **request)
             assert again["change"]["carried_over"] == ["ada", "zoe"]
             assert await company.log_in("1", "ada") == ("ada", "admin")
+
+
+async def test_a_change_to_a_former_user_reaches_or_names_the_persons_new_user(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with serving(Standard) as provider:
+        async with console_of(tmp_path, monkeypatch, capsys) as console:
+            run, admin, company = console.run, console.admin, Company(console, provider)
+            await company.begin()
+            await admin.ok("POST /provider", **company.move("/second"))
+            zoe, _ = await company.log_in("3", "renamed")
+            ada, _ = await company.log_in("new subject", "ada")
+
+            async def logged_in() -> set[str]:
+                return {one["user"] for one in (await admin.ok("GET /logins"))["logins"]}
+
+            assert await logged_in() == {zoe, ada}
+            told = await run("user edit zoe --disable")
+            assert f"The user {zoe} may be the same person, and is disabled." in told
+            assert await logged_in() == {ada}
+            assert f"{zoe} may be the same person" in await run("user edit zoe --enable")
+            await run(f"user edit {zoe} --enable")
+            assert await logged_in() == {ada}, "no login returns"
+
+            shown = as_declared("user.read", await admin.ok("GET /users/ada"))
+            assert shown["namesakes"] == [{"name": ada, "disabled": False}]
+            assert "same person" not in await run(f"user show {ada}"), "the former has no access"
+            for line in (
+                *("user edit ada --role none", "project grant default ada"),
+                *("project revoke default ada", "user edit ada --disable", "user remove ada"),
+            ):
+                assert f"{ada} may be the same person, and still has access" in await run(line)
+            assert await logged_in() == {ada}, "a name alone ends nobody's access"
+
+
+async def test_no_administrator_is_locked_out_unasked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    refused = "login.last_administrator"
+    with serving(Standard) as provider:
+        async with console_of(tmp_path, monkeypatch, capsys) as console:
+            run, admin, company = console.run, console.admin, Company(console, provider)
+            first = await company.begin()
+            assert await admin.code("DELETE /provider") == refused
+            assert "every administrator: ada\n" in await run("provider remove", fails=1)
+            with monkeypatch.context() as terminal:
+                terminal.setattr(last_administrator, "can_ask", lambda args: True)
+                assert "[y/N]" in await run("provider remove", "n", fails=1)
+                await admin.ok("GET /provider")
+                assert "removed" in await run("provider remove", "y")
+
+            async def as_ada() -> Visitor:
+                await company.begin()
+                provider.person, visitor = Person("1", "ada"), Visitor(console.node)
+                begun = await visitor.ok("POST /login/device")
+                await trio.to_thread.run_sync(provider.sign_in, begun["url"])
+                proof = {name: begun[name] for name in ("device_code", "verifier")}
+                result = await visitor.ok("POST /login/device/finish", **proof)
+                return Visitor(console.node, result["token"])
+
+            ada = await as_ada()
+            await ada.ok("PATCH /provider", label="the same issuer")
+            moved = company.move("/second")
+            assert await ada.code("POST /provider", **moved) == refused
+            assert await ada.code("PATCH /provider", **moved) == refused
+            await ada.ok("POST /provider", **moved, dry_run=True)
+            await ada.ok("POST /provider", **moved, force=True)
+            ada = await as_ada()
+            await ada.ok("POST /provider", **company.move("/second"), carry_over_from=first)
+            ada = await as_ada()
+            await ada.ok("POST /groups/map", group="platform", role="admin")
+            await ada.ok("POST /provider", **company.move("/second"))
+            assert (await company.log_in("1", "ada"))[1] == "admin"
+
+            await admin.ok("POST /users", name="root", role="admin", password=PASSWORD)
+            await admin.ok("PATCH /users/root", disabled=True)
+            assert await admin.code("DELETE /provider") == refused
+            await admin.ok("PATCH /users/root", disabled=False)
+            await admin.ok("DELETE /provider")

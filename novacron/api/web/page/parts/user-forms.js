@@ -4,7 +4,7 @@ import { call, path, post, user } from "./api.js";
 import { createdTokenFields, reportUnrevoked } from "./created-tokens.js";
 import { checkBeforeSending, newPasswordFields, newTotpSecret, totpUri } from "./credentials.js";
 import { h } from "./dom.js";
-import { checkbox, field, openForm, select } from "./forms.js";
+import { checkbox, field, openForm, select, showResult } from "./forms.js";
 import { sendUnlessLastAdministrator } from "./last-administrator.js";
 import { CLUSTER_ROLES } from "./roles.js";
 import { showSecret } from "./secrets.js";
@@ -39,6 +39,13 @@ export function addUser() {
   openForm("Add user", "Add", fields, (values) => sendCredentials((request) => post("/users", request), values));
 }
 
+/** After a change to a user, name the others who may be the same person. */
+function reportNamesakes({ name, namesakes }) {
+  if (!namesakes?.length) return;
+  const facts = namesakes.map((one) => warning(`The user ${one.name} may be the same person, and ${one.disabled ? "is disabled" : "still has access"}.`));
+  showResult(`${name} may have another user`, facts);
+}
+
 export function editUser(one) {
   const fields = [
     isSelf(one) && warning("You are logged in as this user, and can lock yourself out."),
@@ -46,7 +53,7 @@ export function editUser(one) {
     checkbox("Disabled: end and refuse the user's logins", "disabled", one.disabled),
   ];
   openForm(`Edit ${one.name}`, "Save", fields, (request) => {
-    const send = () => call("PATCH", path`/users/${one.name}`, request);
+    const send = async () => reportNamesakes(await call("PATCH", path`/users/${one.name}`, request));
     return isSelf(one) ? sendUnlessLastAdministrator("Save", changedSelf(request), send) : send();
   });
 }
@@ -70,6 +77,7 @@ export async function removeUser(one) {
   async function remove({ revoke_tokens }) {
     const removed = await call("DELETE", path`/users/${one.name}` + (revoke_tokens ? "?revoke_tokens=true" : ""));
     if (revoke_tokens) reportUnrevoked(removed);
+    reportNamesakes(removed);
   }
   const submit = (values) => (isSelf(one) ? sendUnlessLastAdministrator("Remove", changedSelf({ disabled: true }), () => remove(values)) : remove(values));
   openForm(`Remove ${one.name}`, "Remove", [h("p", {}, consequence), await createdTokenFields(one.name)], submit, "danger");
