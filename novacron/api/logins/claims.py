@@ -16,12 +16,14 @@ Claims = Mapping[str, object]
 
 
 def find_claim(claims: Claims, name: str) -> object:
-    """Return the claim *name* or None. Dots lead into objects, unless a claim has that very name."""
+    """Return the claim *name* or None. Dots lead into objects, whose own names may have dots too."""
     if name in claims:
         return claims[name]
-    outer, dot, rest = name.partition(".")
-    inner = claims.get(outer)
-    return find_claim(inner, rest) if dot and isinstance(inner, dict) else None
+    for dot in re.finditer(r"\.", name):
+        inner = claims.get(name[: dot.start()])
+        if isinstance(inner, dict) and (found := find_claim(inner, name[dot.end() :])) is not None:
+            return found
+    return None
 
 
 def user_names(claims: Claims, name_claim: str) -> list[str]:
@@ -37,7 +39,7 @@ def _plain(claimed: str) -> str:
 
 def group_claims(claims: Claims, setting: str) -> list[str]:
     """Return the claims that *setting* names. Commas separate them, unless one has that name."""
-    if setting in claims:
+    if setting in claims or find_claim(claims, setting) is not None:
         return [setting]
     return [name for part in setting.split(",") if (name := part.strip())] or [setting]
 
