@@ -177,6 +177,7 @@ async def test_a_new_issuer_keeps_the_disabled_out_and_carries_over_on_request(
             await admin.ok("POST /provider", **company.move("/second"))
             twin, _ = await company.log_in("1", "ada")
             await admin.ok(f"PATCH /users/{twin}", disabled=True)
+            await admin.ok("PATCH /users/ada", disabled=False)  # As an earlier release left her.
             assert "same subject: ada\n" in await run(f"provider edit --carry-over-from {first}")
             await admin.ok(f"DELETE /users/{twin}")
             assert "carried over 1 user " in await run(f"provider edit --carry-over-from {first}")
