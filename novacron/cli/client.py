@@ -59,6 +59,8 @@ _READ_ONLY_POSTS = (
     "cluster/backup",
     "cluster/restore/parts",
     "node/doctor",
+    "saved-files/folder",
+    "saved-files/volumes",
     "source-host-keys",
 )
 """Suffixes of the paths at which a POST changes nothing in the cluster."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from novacron.cli.backups import commands, giving, restores, schedules, status, targets
+from novacron.cli.backups.files import command as files
 from novacron.cli.command import Group
 
 COMMANDS = [
@@ -19,6 +20,7 @@ COMMANDS = [
         *commands.COMMANDS,
         *giving.COMMANDS,
         *restores.COMMANDS,
+        *files.COMMANDS,
         *schedules.COMMANDS,
         *targets.COMMANDS,
         default="list",

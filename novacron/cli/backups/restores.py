@@ -181,8 +181,8 @@ COMMANDS = [
         TASK,
     ),
     Command(
-        "attach - Attach a backup's disk to a VM, to copy single files",
-        "Attach a backup's disk read-only to a running VM, until it is detached or the VM stops. The guest\nreads it from the target. Meanwhile the VM cannot migrate.",
+        "attach - Attach a backup's disk to a VM",
+        "Attach a backup's disk read-only to a running VM, until it is detached or the VM stops. The guest\nreads it from the target. Meanwhile the VM cannot migrate. For single files, see `novacron backup files`.",
         {"novacron backup attach web --disk data --to rescue": ""},
         attach_backup,
         argument("VM", _SOURCE_HELP, dest="source"),
