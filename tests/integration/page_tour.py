@@ -13,7 +13,7 @@ _WATCH_REQUESTS = """{
     window.realFetch = fetch;
     window.openRequests = 0;
     window.fetch = (url, options) => {
-        if (options.method !== 'GET' && !url.includes('/plans/') && !url.endsWith('/plan') && !url.endsWith('/doctor')) {
+        if (options.method !== 'GET' && !/\\/(plans|saved-files)\\//.test(url) && !url.endsWith('/plan') && !url.endsWith('/doctor')) {
             return Promise.resolve(new Response('{"detail": "not sent"}', {status: 409}));
         }
         openRequests++;
@@ -52,6 +52,8 @@ def tour(browser: Browser, title: str, *details: str) -> list[str]:
             browser.resize(1280, 800, "dark")
             Path(folder, f"{name}-dark-wide.png").write_bytes(browser.screenshot())
             browser.resize(1280, 800)
+        if not any("-files/" in one for one in views):
+            views += [one for one in links(browser, "main table") if "-files/" in one][:1]
         if view in details:
             views += [tab for tab in links(browser, ".tabs") if tab not in views]
         for label in browser.evaluate(f"{_BUTTONS}.map((one) => one.innerText)"):

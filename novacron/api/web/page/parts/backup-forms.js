@@ -7,7 +7,7 @@ import { h } from "./dom.js";
 import { bytes, dateTime } from "./format.js";
 import { checkbox, confirmChange, field, openForm, openOnce, select } from "./forms.js";
 import { operatesCluster, projectOf, projectRecord, shortName, typedName } from "./projects.js";
-import { actionButton, note } from "./widgets.js";
+import { actionButton, filesLink, note } from "./widgets.js";
 
 export { restoreDeleted } from "./backup-restore-forms.js";
 
@@ -73,6 +73,7 @@ export const BACKUP_COLUMNS = [
   {
     end: true,
     cell: (one) => [
+      one.complete && filesLink("backup", one.target, one.id),
       actionButton("Restore", () => restoreBackup(one)),
       actionButton("Replace", () => replace(one)),
       actionButton("Attach", () => attach(one)),

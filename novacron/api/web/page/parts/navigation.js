@@ -21,6 +21,9 @@ const SECTIONS = {
   networks: { title: "Networks", detail: "network", inProject: true, icon: "M6 2h4v3H6zM2 11h4v3H2zM10 11h4v3h-4zM8 5v3M4 11V8h8v3" },
   pools: { title: "Pools", detail: "pool-check", inProject: true, icon: "M3 4c0-3 10-3 10 0s-10 3-10 0v8c0 3 10 3 10 0V4M3 8c0 3 10 3 10 0" },
   backups: { title: "Backups", detail: "backup-target", inProject: true, icon: "M2 3h12v3H2zM3 6v7h10V6M6 9h4" },
+  "backup-files": { title: "Files", view: "saved-files", inProject: true, under: "backups" },
+  "snapshot-files": { title: "Files", view: "saved-files", inProject: true, under: "machines" },
+  "copy-files": { title: "Files", view: "saved-files", under: "sites" },
   trash: { title: "Trash", inProject: true, icon: "M2.5 4h11M6 4V2h4v2M4 4l.5 10h7L12 4M6.5 7v4M9.5 7v4" },
   sites: { title: "Sites", detail: "site", icon: "M1.5 2h5v5h-5zM9.5 9h5v5h-5zM9 4h3v3M7 12H4V9" },
   hosts: { title: "Hosts", icon: "M2 2.5h12v4.5H2zM2 9h12v4.5H2zM4.5 4.7v.1M4.5 11.2v.1" },
@@ -78,7 +81,7 @@ function projectSelector(section) {
   if (names.length < 2 && !chosenProject()) return null;
   const choices = [...(isMember() ? [] : [["", "All projects"]]), ...names.map((name) => [name, name])];
   // The item on display belongs to the former project, and a view of the cluster would not change.
-  const choose = (name) => chooseProject(name, section.inProject ? `#/${section.name}` : "#/machines");
+  const choose = (name) => chooseProject(name, section.inProject ? `#/${section.view === "saved-files" ? section.under : section.name}` : "#/machines");
   return h("label", { class: "project" }, note("Project"), dropdown("Project", choices, chosenProject(), choose));
 }
 

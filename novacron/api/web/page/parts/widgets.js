@@ -29,6 +29,11 @@ export const button = (text, onclick, attributes) =>
 export const actionButton = (text, onclick, className = "") =>
   button(text, onclick, { class: `changes ${className}` });
 
+/** Render the link to the files of a backup, a snapshot or a copy. Like the console, it is hidden from the viewer role. */
+export function filesLink(kind, ...origin) {
+  return Object.assign(link("Browse files", `${kind}-files`, ...origin), { className: "button changes" });
+}
+
 /** Render a list that wraps between names, not at their hyphens. */
 export const list = (names) => names.map((name, n) => [n > 0 && ", ", h("span", { class: "name" }, name)]);
 

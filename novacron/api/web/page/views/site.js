@@ -10,7 +10,7 @@ import { sendRound } from "../parts/site-protection-forms.js";
 import { discardCopy, promoteCopies, switchVms, testCopies } from "../parts/site-recovery-forms.js";
 import { copyAge, copyBadge, copyRemark, copyRoute, formatClock, lastRound, linkRate, pairingBadge, siteLink } from "../parts/site-status.js";
 import { Listing, table } from "../parts/table.js";
-import { badge, card, empty, errorBanner, facts, grid, heading, link, list, note, warning } from "../parts/widgets.js";
+import { badge, card, empty, errorBanner, facts, filesLink, grid, heading, link, list, note, warning } from "../parts/widgets.js";
 
 const loadStatus = (site) => get(path`/site-status?site=${site}`);
 const listed = (names, none) => (names.length ? list(names) : none);
@@ -81,6 +81,7 @@ const copyFacts = (copy, isHeld) =>
   });
 
 const recoveryButtons = (subject) => [
+  filesLink("copy", subject.copy.site, subject.copy.id, subject.round?.received_at ?? "latest"),
   adminButton("Test", () => openOnce(() => testCopies(subject))),
   adminButton("Promote", () => openOnce(() => promoteCopies(subject))),
 ];

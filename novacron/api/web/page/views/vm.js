@@ -24,7 +24,7 @@ import { placementFacts } from "../parts/vm-policies.js";
 import { brokenPromiseWarnings, promisesCard } from "../parts/vm-promises.js";
 import { canRebuild, rebuildVm } from "../parts/vm-rebuild.js";
 import { table } from "../parts/table.js";
-import { actionButton, card, empty, errorBanner, facts, grid, heading, note, row, warning } from "../parts/widgets.js";
+import { actionButton, card, empty, errorBanner, facts, filesLink, grid, heading, note, row, warning } from "../parts/widgets.js";
 
 function vmActions(vm) {
   if (vm.stranded) return [recoverButton(vm), releaseNameButton(vm)];
@@ -155,7 +155,7 @@ function snapshotsTab(vm) {
     { title: "Size", cell: (one) => bytes(one.size_bytes) },
     {
       end: true,
-      cell: (one) => [actionButton("Restore", () => restore(one)), actionButton("Clone", () => cloneVm(vm, one.name)), actionButton("Delete", () => remove(one))],
+      cell: (one) => [filesLink("snapshot", vm.id, one.name), actionButton("Restore", () => restore(one)), actionButton("Clone", () => cloneVm(vm, one.name)), actionButton("Delete", () => remove(one))],
     },
   ];
   return [row(actionButton("Take snapshot", take, "primary")), table(columns, vm.snapshots, "No snapshots yet.")];
