@@ -1,0 +1,1 @@
+"""The guest that reads files from backups. See ``docs/internals/file-reader.md``."""
