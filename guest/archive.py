@@ -43,7 +43,7 @@ class Archive:
         self, path: str, mode: int, data: bytes = b"", *, device: tuple[int, int] = (0, 0)
     ) -> None:
         self._names.add(path)
-        name = path.encode() + b"\0"
+        name = path.encode(errors="surrogateescape") + b"\0"
         # inode, mode, uid, gid, nlink, mtime, size, dev (2), rdev (2), name size, checksum
         numbers = (len(self._names), mode, 0, 0, 1, 0, len(data), 0, 0, *device, len(name), 0)
         header = b"070701" + b"".join(b"%08X" % number for number in numbers) + name

@@ -15,7 +15,7 @@ import shutil
 import subprocess
 import tarfile
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -95,9 +95,9 @@ def build(report: Callable[[str], None], folder: Path | None = None) -> tuple[Pa
             _fetch_packages(packages, report)
         report("Building the guest")
         image = next((packages / "boot").glob("vmlinuz-*"))
-        _write_atomically(kernel, image.read_bytes())
-        _write_atomically(initrd, _build_initrd(packages))
-        _write_atomically(stamp, fingerprint.encode())
+        write_atomically(kernel, image.read_bytes())
+        write_atomically(initrd, _build_initrd(packages))
+        write_atomically(stamp, fingerprint.encode())
     return kernel, initrd
 
 
@@ -111,7 +111,7 @@ def _hash_sources() -> str:
     return digest.hexdigest()
 
 
-def _write_atomically(path: Path, data: bytes) -> None:
+def write_atomically(path: Path, data: bytes) -> None:
     new = path.with_name(f"{path.name}.new")
     new.write_bytes(data)
     new.replace(path)
@@ -123,7 +123,7 @@ def _write_atomically(path: Path, data: bytes) -> None:
 def _has_all_modules(packages: Path) -> bool:
     """Return whether an earlier download contains every module that the guest needs."""
     try:
-        _module_dependencies(packages)
+        module_dependencies(packages)
     except GuestError:
         return False
     return True
@@ -131,30 +131,39 @@ def _has_all_modules(packages: Path) -> bool:
 
 def _fetch_packages(folder: Path, report: Callable[[str], None]) -> None:
     """Download the packages and unpack the files that the guest needs into *folder*."""
-    if not shutil.which("apt-get") or not shutil.which("dpkg-deb"):
-        raise GuestError("Building the guest requires Debian's apt-get and dpkg-deb.")
     with tempfile.TemporaryDirectory(prefix="fetch-", dir=folder.parent) as name:
         new = Path(name)
-        try:
-            _download_packages(new, [], report)
-        except GuestError:
-            # The package lists are missing or stale. Updating a private copy needs no root.
-            (new / "lists/partial").mkdir(parents=True)
-            own_lists = ["-o", f"Dir::State::Lists={new}/lists", "-o", f"Dir::Cache={new}"]
-            run("apt-get", "-q", *own_lists, "update")
-            _download_packages(new, own_lists, report)
+        download_packages(new, lambda _: TOOLS, report)
         unpacked = new / "whole"
         unpacked.mkdir()
         for package in new.glob("*.deb"):
             _unpack_package(package, unpacked)
-        needed = _module_dependencies(unpacked)
-        for module, path in _module_files(unpacked).items():
+        needed = module_dependencies(unpacked)
+        for module, path in module_files(unpacked).items():
             if module not in needed:
                 path.unlink()
         unpacked.rename(folder)
 
 
-def _download_packages(folder: Path, apt_options: list[str], report: Callable[[str], None]) -> None:
+def download_packages(
+    folder: Path, choose: Callable[[list[str]], Sequence[str]], report: Callable[[str], None]
+) -> None:
+    """Download the kernel, and the packages that *choose* names when it is given apt's options."""
+    if not shutil.which("apt-get") or not shutil.which("dpkg-deb"):
+        raise GuestError("Building the guest requires Debian's apt-get and dpkg-deb.")
+    try:
+        _download(folder, [], choose([]), report)
+    except GuestError:
+        # The package lists are missing or stale. Updating a private copy needs no root.
+        (folder / "lists/partial").mkdir(parents=True)
+        own_lists = ["-o", f"Dir::State::Lists={folder}/lists", "-o", f"Dir::Cache={folder}"]
+        run("apt-get", "-q", *own_lists, "update")
+        _download(folder, own_lists, choose(own_lists), report)
+
+
+def _download(
+    folder: Path, apt_options: list[str], tools: Sequence[str], report: Callable[[str], None]
+) -> None:
     shown = subprocess.run(
         ["apt-cache", *apt_options, "depends", "--important", KERNEL_PACKAGE],
         capture_output=True,
@@ -166,8 +175,8 @@ def _download_packages(folder: Path, apt_options: list[str], report: Callable[[s
         raise GuestError(
             f"Package {KERNEL_PACKAGE} not found. Add Debian main for amd64 to apt's sources."
         )
-    report(f"Fetching {found[1]}, {' and '.join(TOOLS)}")
-    run("apt-get", "-q", *apt_options, "download", found[1], *TOOLS, cwd=folder)
+    report(f"Fetching {found[1]} and {len(tools)} other packages")
+    run("apt-get", "-q", *apt_options, "download", found[1], *tools, cwd=folder)
 
 
 def _unpack_package(package: Path, folder: Path) -> None:
@@ -243,12 +252,10 @@ def _build_initrd(packages: Path) -> bytes:
 def add_modules(archive: Archive, packages: Path) -> None:
     """Add the kernel modules, modules.dep and the etc/modules load list to *archive*."""
     version = next((packages / "lib/modules").iterdir()).name
-    files, needs = _module_files(packages), _module_dependencies(packages)
+    files, needs = module_files(packages), module_dependencies(packages)
     for name in sorted(needs):
-        archive.add_file(
-            f"lib/modules/{version}/{name}.ko", _strip_module(_read_module(files[name]))
-        )
-    archive.add_file(f"lib/modules/{version}/modules.dep", _render_modules_dep(needs).encode())
+        archive.add_file(f"lib/modules/{version}/{name}.ko", strip_module(read_module(files[name])))
+    archive.add_file(f"lib/modules/{version}/modules.dep", render_modules_dep(needs).encode())
     archive.add_file(
         "etc/modules", " ".join(name for name in BOOT_MODULES if name in needs).encode()
     )
@@ -259,25 +266,25 @@ def _module_name(file_name: str) -> str:
     return Path(file_name).name.partition(".")[0].replace("-", "_")
 
 
-def _module_files(packages: Path) -> dict[str, Path]:
+def module_files(packages: Path) -> dict[str, Path]:
     return {_module_name(path.name): path for path in packages.rglob("*.ko*") if path.is_file()}
 
 
-def _read_module(path: Path) -> bytes:
+def read_module(path: Path) -> bytes:
     data = path.read_bytes()
     return lzma.decompress(data) if path.suffix == ".xz" else data
 
 
-def _module_dependencies(packages: Path) -> dict[str, list[str]]:
+def module_dependencies(packages: Path, wanted: Sequence[str] = MODULES) -> dict[str, list[str]]:
     """Map each required module to its direct dependencies, omitting built-in drivers."""
-    files = _module_files(packages)
+    files = module_files(packages)
     built_in = {
         _module_name(line)
         for listing in packages.glob("lib/modules/*/modules.builtin")
         for line in listing.read_text().split()
     }
     needs: dict[str, list[str]] = {}
-    pending = [name for name in MODULES if name not in built_in]
+    pending = [name for name in wanted if name not in built_in]
     while pending:
         name = pending.pop()
         if name in needs:
@@ -287,13 +294,13 @@ def _module_dependencies(packages: Path) -> dict[str, list[str]]:
                 f"The guest needs the driver {name}, which {KERNEL_PACKAGE} has neither built in nor as "
                 "a module. Build the guest on Debian 12 or 13."
             )
-        depends = re.search(rb"\0depends=([^\0]+)", _read_module(files[name]))
+        depends = re.search(rb"\0depends=([^\0]+)", read_module(files[name]))
         needs[name] = [*map(_module_name, depends[1].decode().split(","))] if depends else []
         pending += needs[name]
     return needs
 
 
-def _strip_module(module: bytes) -> bytes:
+def strip_module(module: bytes) -> bytes:
     """Strip a module's signature and BTF, which take an emulated guest a second to read."""
     with tempfile.TemporaryDirectory(prefix="module-", dir=BUILD_DIR) as folder:
         path = Path(folder, "module.ko")
@@ -302,7 +309,7 @@ def _strip_module(module: bytes) -> bytes:
         return path.read_bytes()
 
 
-def _render_modules_dep(needs: dict[str, list[str]]) -> str:
+def render_modules_dep(needs: dict[str, list[str]]) -> str:
     """Render modules.dep: each module, then all its dependencies in reverse load order."""
     order = [*TopologicalSorter(needs).static_order()]
     all_needs: dict[str, set[str]] = {}
@@ -326,11 +333,11 @@ def shared_libraries(program: Path) -> Iterator[Path]:
             yield Path(path[1])
 
 
-def compile_static(*sources: Path) -> bytes:
+def compile_static(*sources: Path, flags: Sequence[str] = ()) -> bytes:
     compiler = os.environ.get("CC", "cc")
     if not shutil.which(compiler):
         raise GuestError(f"C compiler {compiler} not found. Install the package gcc.")
     with tempfile.TemporaryDirectory(prefix="compile-", dir=BUILD_DIR) as folder:
         program = Path(folder, "program")
-        run(compiler, "-O2", "-static", "-s", "-o", str(program), *map(str, sources))
+        run(compiler, "-O2", "-static", "-s", *flags, "-o", str(program), *map(str, sources))
         return program.read_bytes()

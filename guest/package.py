@@ -15,7 +15,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from email.message import Message
 from email.utils import formatdate
 from pathlib import Path
@@ -36,9 +37,7 @@ Enhances: novacron
 Built-Using: {sources}
 Section: admin
 Priority: optional
-Description: small Linux guest that tests a NovaCron cluster
- "novacron cluster test" boots this kernel and initrd in VMs, to test the hosts,
- pools and networks of a cluster without access to the internet.
+Description: {description}
  .
  The host never boots this kernel.
 """
@@ -62,11 +61,10 @@ Copyright: Linus Torvalds and many others; see licenses/
 License: GPL-2
 
 Files: {files}/initrd
-Copyright: The NovaCron authors, and the authors of Linux, BusyBox, QEMU and the libraries; see licenses/
+Copyright: The NovaCron authors, and the authors of Linux, BusyBox and the other programs and libraries; see licenses/
 License: Apache-2.0 and GPL-2 and LGPL-2.1+ and other
 Comment: An archive of separate programs. NovaCron's scripts and programs are under Apache-2.0.
- The kernel modules, which lack their signatures and debugging data, BusyBox and the QEMU guest
- agent are under GPL-2. The GNU C library, GLib, libnuma and libudev are under LGPL-2.1+.
+ {licences}
 
 License: Apache-2.0
  On Debian systems, see /usr/share/common-licenses/Apache-2.0.
@@ -81,6 +79,22 @@ License: other
  The remaining libraries, and parts of the programs above, have other free licences.
  The files in licenses/ state each of them.
 """
+
+
+Ingredient = tuple[Message, Path]
+"""The control fields and the copyright file of a package that is in a guest."""
+
+
+@dataclass(frozen=True)
+class GuestPackage:
+    name: str
+    files: str
+    """The directory of the kernel and the initrd."""
+    description: str
+    licences: str
+    """Which licences the initrd's main programs have."""
+    build: Callable[[Callable[[str], None], Path], tuple[Path, Path]]
+    ingredients: Callable[[Path], Iterable[Ingredient]]
 
 
 def sources_of(control: Message) -> set[str]:
@@ -105,41 +119,62 @@ def owner_of(file: Path) -> str:
     )
 
 
-def _ingredients(downloads: Path) -> Iterator[tuple[Message, Path]]:
-    """Yield the control fields and the copyright file of each package that is in the guest."""
-    for path in downloads.glob("*.control"):
-        control = email.message_from_string(path.read_text())
-        yield control, downloads / "share/doc" / control["Package"] / "copyright"
+def installed_ingredients(libraries: Iterable[Path] = ()) -> Iterator[Ingredient]:
+    """Yield the packages of this machine's *libraries*, and of what static programs link."""
     compiler = os.environ.get("CC", "cc")
     static = (run(compiler, f"-print-file-name={name}") for name in ("libc.a", "libgcc.a"))
-    files = [*shared_libraries(downloads / "sbin/qemu-ga"), *(Path(one.strip()) for one in static)]
+    files = [*libraries, *(Path(one.strip()) for one in static)]
     for package in {owner_of(file) for file in files}:
         control = email.message_from_string(run("dpkg-query", "--status", package))
         yield control, Path("/usr/share/doc", control["Package"], "copyright")
 
 
-def build_package(version: str, directory: Path, work: Path) -> None:
-    kernel, initrd = build(lambda text: print(text, flush=True), work)
-    contents = {f"{FILES}/{file.name}": file.read_bytes() for file in (kernel, initrd)}
+def _ingredients(downloads: Path) -> Iterator[Ingredient]:
+    for path in downloads.glob("*.control"):
+        control = email.message_from_string(path.read_text())
+        yield control, downloads / "share/doc" / control["Package"] / "copyright"
+    yield from installed_ingredients(shared_libraries(downloads / "sbin/qemu-ga"))
+
+
+TEST_GUEST = GuestPackage(
+    name=NAME,
+    files=FILES,
+    description="""small Linux guest that tests a NovaCron cluster
+ "novacron cluster test" boots this kernel and initrd in VMs, to test the hosts,
+ pools and networks of a cluster without access to the internet.""",
+    licences="""The kernel modules, which lack their signatures and debugging data, BusyBox and the QEMU guest
+ agent are under GPL-2. The GNU C library, GLib, libnuma and libudev are under LGPL-2.1+.""",
+    build=build,
+    ingredients=_ingredients,
+)
+
+
+def build_package(package: GuestPackage, version: str, directory: Path, work: Path) -> None:
+    kernel, initrd = package.build(lambda text: print(text, flush=True), work)
+    contents = {f"{package.files}/{file.name}": file.read_bytes() for file in (kernel, initrd)}
+    documents = f"usr/share/doc/{package.name}"
     sources: set[str] = set()
-    for control, licence in _ingredients(work / "packages"):
+    for control, licence in package.ingredients(work / "packages"):
         if not licence.exists():
             raise GuestError(f"{licence} is missing. Reinstall the package {control['Package']}.")
-        contents[f"{DOCUMENTS}/licenses/{control['Package']}"] = licence.read_bytes()
+        contents[f"{documents}/licenses/{control['Package']}"] = licence.read_bytes()
         sources |= sources_of(control)
     listed = "\n".join(f"  {source}" for source in sorted(sources))
-    contents[f"{DOCUMENTS}/copyright"] = COPYRIGHT.format(files=FILES, sources=listed).encode()
+    contents[f"{documents}/copyright"] = COPYRIGHT.format(
+        files=package.files, licences=package.licences, sources=listed
+    ).encode()
 
     main_control = (CHECKOUT / "configs/debian/control").read_text()
     maintainer = email.message_from_string(main_control)["Maintainer"]
     date = formatdate(float(os.environ.get("SOURCE_DATE_EPOCH", time.time())))
     changelog = (
-        f"{NAME} ({version}) unstable; urgency=medium\n\n  * Build of the test guest.\n\n"
+        f"{package.name} ({version}) unstable; urgency=medium\n\n  * Build of the guest.\n\n"
         f" -- {maintainer}  {date}\n"
     )
-    contents[f"{DOCUMENTS}/changelog.gz"] = gzip.compress(changelog.encode(), mtime=0)
+    contents[f"{documents}/changelog.gz"] = gzip.compress(changelog.encode(), mtime=0)
     fields = CONTROL.format(
-        name=NAME,
+        name=package.name,
+        description=package.description,
         version=version,
         maintainer=maintainer,
         size_kib=sum(len(data) // 1024 + 1 for data in contents.values()),
@@ -157,15 +192,15 @@ def build_package(version: str, directory: Path, work: Path) -> None:
     run("dpkg-deb", "--root-owner-group", "-Zzstd", "-z6", "--build", str(tree), str(directory))
 
 
-def main(version: str, directory: str) -> int:
+def main(package: GuestPackage, version: str, directory: str) -> int:
     try:
-        with tempfile.TemporaryDirectory(prefix=f"{NAME}-") as work:
-            build_package(version, Path(directory), Path(work))
+        with tempfile.TemporaryDirectory(prefix=f"{package.name}-") as work:
+            build_package(package, version, Path(directory), Path(work))
     except GuestError as exc:
-        print(f"{NAME}: {exc}", file=sys.stderr)
+        print(f"{package.name}: {exc}", file=sys.stderr)
         return 1
     return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+    sys.exit(main(TEST_GUEST, *sys.argv[1:]))

@@ -83,7 +83,8 @@ static bool translate_ntfs_link(const struct volume *volume, char *target)
     return true;
 }
 
-static bool read_link(const struct volume *volume, int parent, const char *name, struct entry *entry)
+static bool read_link(const struct volume *volume, int parent, const char *name,
+                      struct entry *entry)
 {
     ssize_t length = readlinkat(parent, name, entry->rest, sizeof entry->rest - 1);
     if (length < 0)
@@ -91,7 +92,8 @@ static bool read_link(const struct volume *volume, int parent, const char *name,
     entry->rest[length] = '\0';
     if (!entry->rest[0])
         return nc_problem_note(DAMAGED, "a link is empty");
-    return strcmp(volume->signature.file_system, "ntfs") || translate_ntfs_link(volume, entry->rest);
+    return strcmp(volume->signature.file_system, "ntfs") ||
+           translate_ntfs_link(volume, entry->rest);
 }
 
 bool nc_files_describe(const struct volume *volume, int parent, const char *name,

@@ -1,4 +1,5 @@
-/* Prepares the guest, and serves the host. If this process ends, the kernel panics and QEMU exits. */
+/* Prepares the guest, and serves the host. If this process ends, the kernel panics and QEMU exits.
+ */
 #include "reader.h"
 
 #include <stdlib.h>

@@ -71,7 +71,7 @@ struct request {
 };
 
 /* system.c */
-[[noreturn]] void nc_system_die(const char *what);
+__attribute__((noreturn)) void nc_system_die(const char *what);
 void *nc_system_resize(void *memory, size_t size);
 double nc_system_seconds(void);
 /* Reads a short file without its last newline. The text is empty if that fails. */

@@ -85,7 +85,8 @@ static void read_ntfs_label(struct signature *found, int fd, const uint8_t *head
     uint64_t cluster = number_at(head + 11, 2) * sectors;
     uint64_t record_size = head[64] > 127 ? 1ull << ((256 - head[64]) & 31) : head[64] * cluster;
     uint64_t offset = number_at(head + 48, 8) * cluster + 3 * record_size;
-    if (pread(fd, record, sizeof record, (off_t)offset) != sizeof record || memcmp(record, "FILE", 4))
+    if (pread(fd, record, sizeof record, (off_t)offset) != sizeof record ||
+        memcmp(record, "FILE", 4))
         return;
     /* On disk, the end of each sector is swapped for a sequence number. */
     uint64_t originals = number_at(record + 4, 2) + 2;
@@ -94,7 +95,8 @@ static void read_ntfs_label(struct signature *found, int fd, const uint8_t *head
     memcpy(record + 510, record + originals, 2);
     memcpy(record + 1022, record + originals + 2, 2);
     for (uint64_t at = number_at(record + 20, 2); at + ATTRIBUTE_HEADER <= sizeof record;) {
-        uint64_t length = number_at(record + at + 16, 4), start = at + number_at(record + at + 20, 2);
+        uint64_t length = number_at(record + at + 16, 4),
+                 start = at + number_at(record + at + 20, 2);
         if (number_at(record + at, 4) == VOLUME_NAME && start + length <= sizeof record)
             copy_utf16_label(found, record + start, length / 2);
         uint64_t step = number_at(record + at + 4, 4);
