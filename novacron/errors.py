@@ -21,6 +21,7 @@ Missing = Literal[
     "component",
     "configuration_key",
     "device",
+    "directory",
     "disk",
     "file",
     "firewall_rule",

@@ -44,6 +44,11 @@ EXCEPTIONS = (
         " provider.test.finish",
     ),
     LeftOut(
+        "Set up Active Directory or LDAP",
+        "`novacron directory`",
+        "directory.read directory.set directory.edit directory.remove directory.test",
+    ),
+    LeftOut(
         "Revoke at once all tokens of a user who stays",
         "`novacron token revoke --created-by`",
         "user.token.revoke",

@@ -121,6 +121,7 @@ nav:
       - guide/projects.md
       - guide/project-names.md
       - guide/access.md
+      - guide/directory.md
       - guide/identity-provider.md
       - guide/provider-recipes.md
       - guide/audit.md

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import ssl
 from collections.abc import Mapping, Sequence
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
@@ -131,6 +132,7 @@ class Api(ReloadableComponent, ObservableComponent):
         self._certificate: ApiCertificate | None = None
         self._address = ""
         self._port = 0
+        self._rechecks = trio.CancelScope()
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Bind the API listener and start serving.
@@ -172,6 +174,8 @@ class Api(ReloadableComponent, ObservableComponent):
         self._server.choose_tls = self._choose_tls if self._certificate else None
         await nursery.start(self._server.serve, listener)
         self._node.publish_address("rest", self._address)
+        self._rechecks = trio.CancelScope()
+        nursery.start_soon(self._recheck_directory, self._rechecks)
 
     async def dependency_changed(self, dependency: Component) -> None:
         if dependency is self._services.orchestration:
@@ -181,7 +185,18 @@ class Api(ReloadableComponent, ObservableComponent):
         from novacron.api.logins.wiring import LoginServices
 
         services = self._services
-        return LoginServices(services.state, services.network, services.configuration)
+        return LoginServices(
+            services.state, services.network, services.configuration, self._security
+        )
+
+    async def _recheck_directory(self, scope: trio.CancelScope) -> None:
+        with scope:
+            if (state := self._services.state) is not None:
+                await state.wait_started()
+                module = await trio.to_thread.run_sync(
+                    import_module, "novacron.api.directory_timer"
+                )
+                await module.recheck_forever(state, self._services.use_logins)
 
     async def _serve_relayed_call(self, session: PeerSession, body: bytes) -> bytes:
         from novacron.api.relayed import serve_relayed
@@ -271,6 +286,7 @@ class Api(ReloadableComponent, ObservableComponent):
 
     async def shutdown(self) -> None:
         """Stop the HTTP server and abort its remaining connections."""
+        self._rechecks.cancel()
         if self._server is not None:
             self._server.abort()
         self._server = self._front = self._nursery = None

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 from pydantic import ValidationError
 
 from novacron.api.errors import StreamInvalidError
-from novacron.api.logins.relay import RelayedRequest, RelayedResponse
+from novacron.api.logins.relay import FOR_DIRECTORY, RelayedRequest, RelayedResponse
 from novacron.api.operations.tokens import RELAYED_IF_NEEDED
 from novacron.api.rest.call import PREFIX
 from novacron.http.asgi import Message, Scope, find_header
@@ -55,6 +55,7 @@ def _as_http_request(gate: ApiGate, node: str, body: bytes) -> tuple[Scope, byte
     try:
         relayed = RelayedRequest.model_validate_json(body)
         called = relayed.name.removeprefix(IF_MATCH).removeprefix(IF_NONE_MATCH)
+        called = called.removeprefix(FOR_DIRECTORY)
         operation, fields = operations[called], dict(relayed.request)
         in_path = {name: str(fields.pop(name)) for name in operation.path_fields}
         if any("/" in value for value in in_path.values()):

@@ -32,7 +32,7 @@ COMMAND_GROUPS = {
         "File transfers and links": ("send receive", "transfers peers links mode dwcp hde ml"),
         "Security": (
             "token audit",
-            "user group provider logins access certificate pki keys",
+            "user group provider directory logins access certificate pki keys",
         ),
         "Other": ("", "help version completion support proto"),
     },

@@ -13,7 +13,7 @@ own is always tried first, and another is named each time. only: the command is 
 
 _CLUSTER_WIDE = (
     "vm image network backup project site source apply inventory task trash cluster nodes rebalance "
-    "login logout whoami logins user provider group audit"
+    "login logout whoami logins user provider directory group audit"
 )
 CHOICES: dict[str, Choice] = {
     **dict.fromkeys(_CLUSTER_WIDE.split(), "any"),

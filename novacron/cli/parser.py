@@ -62,6 +62,7 @@ COMMANDS = {
     "logins": "people.login",
     "user": "people.users",
     "provider": "people.provider",
+    "directory": "people.directory",
     "group": "people.provider",
     "token": "security.token",
     "keys": "security.keys",

@@ -13,6 +13,7 @@ from novacron.responses.cluster import *  # noqa: F403
 from novacron.responses.cluster_activity import *  # noqa: F403
 from novacron.responses.cluster_shutdown import *  # noqa: F403
 from novacron.responses.condition import *  # noqa: F403
+from novacron.responses.directory import *  # noqa: F403
 from novacron.responses.doctor import *  # noqa: F403
 from novacron.responses.imports import *  # noqa: F403
 from novacron.responses.links import *  # noqa: F403

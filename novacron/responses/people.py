@@ -17,8 +17,9 @@ class ProjectRole(TypedDict):
 class LoginOptions(TypedDict):
     """The ways to log in."""
 
-    password: Annotated[bool, "Whether the cluster has local users."]
+    password: Annotated[bool, "Whether the cluster has local users or a directory."]
     provider: Annotated[str | None, "The label of the identity provider, if there is one."]
+    directory: NotRequired[Annotated[str, "The label of the directory, if there is one."]]
 
 
 class LoginView(TypedDict):
@@ -78,10 +79,12 @@ class UserView(TypedDict):
     """A person who may log in."""
 
     name: str
-    source: Literal["local", "provider"]
+    source: Literal["local", "provider", "directory"]
     issuer: str | None
-    subject: Annotated[str | None, "The user's id at the provider."]
-    groups: Annotated[list[str], "What the provider reported at the last login."]
+    subject: Annotated[str | None, "The user's id at the provider, or in the directory."]
+    groups: Annotated[
+        list[str], "What the provider reported at the last login, or the directory last."
+    ]
     role: Annotated[str | None, "The user's own role in the whole cluster."]
     grants: Annotated[list[ProjectRole], "The user's own roles in projects."]
     cluster_role: Annotated[str | None, "The role that applies, groups included."]
@@ -96,13 +99,15 @@ class UserView(TypedDict):
     """Only of a user who was just removed: their tokens. The active ones are still valid."""
     namesakes: NotRequired[list[Namesake]]
     """Not in lists: users with the same subject, or the same name but for a suffix."""
+    directory_state: NotRequired[Literal["active", "disabled", "expired", "removed"] | None]
+    """Only of a user of the directory: what it last said of them."""
 
 
 class AccountView(TypedDict):
     """The caller's own account."""
 
     user: Annotated[UserView | None, "Null for a token."]
-    recovery_codes_left: Annotated[int | None, "Null unless the caller is a local user."]
+    recovery_codes_left: Annotated[int | None, "Null for a token, and a user of the provider."]
 
 
 class ProjectMember(TypedDict):

@@ -29,6 +29,7 @@ Kind = Literal[
     "user",
     "group",
     "identity provider",
+    "directory",
     "data network",
 ]
 

@@ -32,6 +32,7 @@ SPEED_SPEC_VERSION: Final = 12  # of the CPU's flags, NUMA, CPU shares, and the 
 TRIAL_NICS_SPEC_VERSION: Final = 13  # of the isolated NICs of trials
 GUEST_VIEW_SPEC_VERSION: Final = 13  # of kept PCI addresses and serial numbers, and a fifth NIC
 WINDOWS_SPEC_VERSION: Final = 13  # of the ConfigDrive, and of VMs that are not frozen
+DIRECTORY_SPEC_VERSION: Final = 13  # every release that states it knows the directory's users
 
 
 class Since:

@@ -150,7 +150,9 @@ LISTS: Final[Mapping[str, Listing]] = {
         ("name",),
         {
             **_NAME,
-            "source": Filter("source", "from this source", choices=("local", "provider")),
+            "source": Filter(
+                "source", "from this source", choices=("local", "provider", "directory")
+            ),
             "group": Filter("groups", "in this group"),
             "role": Filter("cluster_role", "with this role in the whole cluster"),
         },

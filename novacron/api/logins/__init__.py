@@ -7,6 +7,7 @@
 ``ledger``     opens, lists and revokes logins
 ``local``      users with a password; ``throttle`` slows guessing down
 ``provider``   users of an OpenID Connect provider; ``oidc`` speaks its protocol
+``directory``  users of Active Directory or another LDAP directory
 ``claims``     a person's name and groups, as a provider reports them
 ``issuers``    what a new issuer does to the users; ``provider_settings`` changes the provider
 ``grants``     roles of users and of groups

@@ -17,12 +17,15 @@ from novacron.api.logins.errors import (
 from novacron.api.logins.person import Rights, rights_of
 from novacron.api.logins.records import (
     CREDENTIALS,
+    DIRECTORIES,
+    DIRECTORY_KEY,
     GROUPS,
     LOGINS,
     PROVIDER_KEY,
     PROVIDERS,
     USERS,
     Credentials,
+    Directory,
     Login,
     Provider,
     User,
@@ -105,28 +108,45 @@ class Accounts:
     def provider(self) -> Provider | None:
         return self.view(PROVIDERS).get(PROVIDER_KEY)
 
+    @property
+    def directory(self) -> Directory | None:
+        return self.view(DIRECTORIES).get(DIRECTORY_KEY)
+
+    def is_for_directory(self, name: str) -> bool:
+        """Return whether the directory checks the password for *name*. A local user's it never sees."""
+        user = self.view(USERS).get(name)
+        return self.directory is not None and (user is None or user.source != "local")
+
     def rights(self, user: User) -> Rights:
-        return rights_of(user, self.provider, self.view(GROUPS), self.view(PROJECTS))
+        groups, projects = self.view(GROUPS), self.view(PROJECTS)
+        return rights_of(user, self.provider, self.directory, groups, projects)
+
+    async def read_rights(self) -> Callable[[User], Rights]:
+        """Return :meth:`rights` as a quorum has them. Raises StateError."""
+        read_all = (await self.writable()).read_all
+        providers = await read_all(PROVIDERS, within=QUORUM_TIMEOUT_SECONDS)
+        directories = await read_all(DIRECTORIES, within=QUORUM_TIMEOUT_SECONDS)
+        groups = await read_all(GROUPS, within=QUORUM_TIMEOUT_SECONDS)
+        projects = await read_all(PROJECTS, within=QUORUM_TIMEOUT_SECONDS)
+        provider, directory = providers.get(PROVIDER_KEY), directories.get(DIRECTORY_KEY)
+        return lambda user: rights_of(user, provider, directory, groups, projects)
 
     async def delete_logins_without_rights(self) -> None:
         """Call this before a change that may give many users rights, so that no ended login returns.
 
-        A login ends with its user's last role, which may go with a group, a project or the provider.
+        A login ends with its user's last role, which may go with a group, a project or the source.
         """
         service = await self.load()
         if service is None or not service.collections.is_voter() or not self.view(LOGINS):
             return
         # Not from the views: another voter may have taken a role away a moment ago.
-        read_all = service.collections.read_all
         with quorum_needed():
-            providers = await read_all(PROVIDERS, within=QUORUM_TIMEOUT_SECONDS)
-            groups = await read_all(GROUPS, within=QUORUM_TIMEOUT_SECONDS)
-            projects = await read_all(PROJECTS, within=QUORUM_TIMEOUT_SECONDS)
-        provider, users, logins = providers.get(PROVIDER_KEY), self.view(USERS), self.view(LOGINS)
+            rights = await self.read_rights()
+        users, logins = self.view(USERS), self.view(LOGINS)
         allowed = {
             name
             for name in users.keys() & {login.user for login in logins.values()}
-            if rights_of(users[name], provider, groups, projects).allow_anything
+            if rights(users[name]).allow_anything
         }
         ended = [LOGINS.delete(id) for id, login in logins.items() if login.user not in allowed]
         for start in range(0, len(ended), MAX_CHANGES):
@@ -206,7 +226,7 @@ def existing(name: str, user: User | None) -> User:
     if user is None:
         raise AccountNotFoundError(
             f"user {name} not found",
-            remedy="list users with `novacron user list`; those of a provider appear at their first login",
+            remedy="list users with `novacron user list`; those of a provider or the directory appear at their first login",
             missing="user",
         )
     return user

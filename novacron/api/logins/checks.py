@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from novacron.api.errors import UnauthenticatedError
 from novacron.api.logins.errors import LoginEndedError, LoginUnavailableError
 from novacron.api.logins.person import Person
-from novacron.api.logins.records import GROUPS, LOGINS, PROVIDERS, USERS
+from novacron.api.logins.records import DIRECTORIES, GROUPS, LOGINS, PROVIDERS, USERS
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.tokens.lookups import LookupLimit
 from novacron.orchestration.frame.records.projects import PROJECTS
@@ -79,7 +79,7 @@ class LoginChecks:
         """Follow the records, of which a state component that has restarted has new ones."""
         self._followed = collections
         self._people.clear()
-        for collection in (LOGINS, USERS, GROUPS, PROVIDERS, PROJECTS):
+        for collection in (LOGINS, USERS, GROUPS, PROVIDERS, DIRECTORIES, PROJECTS):
             collections.subscribe(collection, lambda key: self._people.clear())
 
     def _resolve(self, id: str) -> Person:

@@ -10,6 +10,7 @@ from typing import Final
 from novacron.api.logins.errors import NoAccessError
 
 MAX_GROUP_CHARS: Final = 256
+MAX_GROUPS_PER_USER: Final = 200
 _OTHER_NAME_CLAIMS: Final = ("email", "upn", "unique_name", "sub")  # AD FS has the middle two.
 
 Claims = Mapping[str, object]
@@ -29,10 +30,10 @@ def find_claim(claims: Claims, name: str) -> object:
 def user_names(claims: Claims, name_claim: str) -> list[str]:
     """Return what the person may be called, the best first. A name can be empty."""
     found = (find_claim(claims, name) for name in (name_claim, *_OTHER_NAME_CLAIMS))
-    return [_plain(str(one)) for one in found if one]
+    return [plain_name(str(one)) for one in found if one]
 
 
-def _plain(claimed: str) -> str:
+def plain_name(claimed: str) -> str:
     plain = unicodedata.normalize("NFKD", claimed).encode("ascii", "ignore").decode().lower()
     return re.sub(r"[^a-z0-9._@+-]+", "-", plain).lstrip("._@+-")[:64]
 
@@ -50,7 +51,7 @@ def groups_of(claims: Claims, setting: str) -> set[str]:
     if _doubt_about_email(claims, names):
         names = [name for name in names if name != "email"]
     found = (group for name in names for group in _members(find_claim(claims, name)))
-    return {group for group in found if isinstance(group, str) and _is_group_name(group)}
+    return {group for group in found if isinstance(group, str) and is_group_name(group)}
 
 
 def _members(claim: object) -> Iterable[object]:
@@ -59,7 +60,7 @@ def _members(claim: object) -> Iterable[object]:
     return claim if isinstance(claim, list) else [claim]
 
 
-def _is_group_name(name: str) -> bool:
+def is_group_name(name: str) -> bool:
     unusable = any(unicodedata.category(char) in ("Cc", "Cs") for char in name)
     return 0 < len(name) <= MAX_GROUP_CHARS and not unusable
 

@@ -1,4 +1,4 @@
-"""Errors of logins, users and the identity provider."""
+"""Errors of logins, users, the identity provider and the directory."""
 
 from __future__ import annotations
 
@@ -89,6 +89,12 @@ class ProviderUnavailableError(ApiError, UnavailableError):
     """The identity provider does not respond."""
 
     code = "login.provider_unavailable"
+
+
+class DirectoryUnavailableError(ApiError, UnavailableError):
+    """No server of the directory responds, is trusted and accepts the service account."""
+
+    code = "login.directory_unavailable"
 
 
 class ProviderResponseError(ApiError, RemoteProtocolError):

@@ -288,10 +288,10 @@ class Grants:
         conditions.show("user", user)
         rights = self._accounts.rights(user)
         credentials = self._accounts.view(CREDENTIALS).get(name)
-        return {
+        view: responses.UserView = {
             "name": name,
-            "source": "provider" if user.issuer else "local",
-            "issuer": user.issuer or None,
+            "source": user.source,
+            "issuer": user.issuer if user.source == "provider" else None,
             "subject": user.subject or None,
             "groups": list(user.groups),
             "role": user.role and user.role.value,
@@ -304,6 +304,9 @@ class Grants:
             "created_at": user.created_at,
             "last_login_at": user.last_login_at,
         }
+        if user.source == "directory":
+            view["directory_state"] = user.directory_state
+        return view
 
 
 def _no_grant_error(name: str, project: str) -> AccountNotFoundError:

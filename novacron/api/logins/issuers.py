@@ -57,7 +57,7 @@ def check_not_disabled(
         return  # The usual refusal names this very user.
     claimed = set() if own is not None else set(names)
     for name, user in users.items():
-        if not user.disabled or not user.issuer:
+        if not user.disabled or user.source != "provider":
             continue
         is_former = user.issuer != issuer or _FORMER in (user.model_extra or {})
         if user.subject == subject:
@@ -91,7 +91,7 @@ class Moves(Record):
 def plan_moves(users: Users, issuer: str, carry_from: str) -> Moves:
     """Plan for the provider *issuer*; the users of *carry_from*, if given, are carried over."""
     moves = Moves([], [], [])
-    people = {name: user for name, user in sorted(users.items()) if user.issuer}
+    people = {name: user for name, user in sorted(users.items()) if user.source == "provider"}
     present = {user.subject for user in people.values() if issuer_of(user) == issuer}
     for name, user in people.items():
         if is_same_issuer(issuer_of(user), carry_from) and issuer_of(user) != issuer:
@@ -131,7 +131,7 @@ def former_users(users: Users, issuer: str) -> dict[str, list[str]]:
     """Return the names of the users of each other issuer; that with the latest login first."""
     found: dict[str, list[str]] = {}
     for name, user in sorted(users.items(), key=lambda item: -(item[1].last_login_at or 0)):
-        if user.issuer and issuer_of(user) != issuer:
+        if user.source == "provider" and issuer_of(user) != issuer:
             found.setdefault(issuer_of(user), []).append(name)
     return found
 

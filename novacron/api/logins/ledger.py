@@ -75,7 +75,7 @@ class Ledger:
             groups = ", ".join(user.groups)[:500] or "none"
             raise NoAccessError(
                 f"{name} has no access",
-                why=f"none of the groups that the provider reports has a role (groups: {groups})",
+                why=f"none of the groups that the {user.source} reports has a role (groups: {groups})",
                 remedy="an administrator can give a group a role with `novacron group map`",
             )
         raise NoAccessError(

@@ -1,4 +1,4 @@
-"""Local users: their passwords and second factors. It all runs on a voter."""
+"""The passwords of local users, and everybody's second factors. It all runs on a voter."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import contextlib
 import unicodedata
 from collections.abc import AsyncIterator, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 import trio
 
@@ -57,6 +57,9 @@ _NOT_OF_THE_USER: Final = (
 )
 _NOT_OF_NEW_KEY: Final = "it is not the current code of the new key"
 
+_NO_PASSWORD: Final = Credentials(password_hash="none")
+"""What a user of the directory begins with. No password matches it, in any release."""
+
 _Result = TypeVar("_Result")
 
 
@@ -79,6 +82,21 @@ class NewCredentials(Record):
 
     def __repr__(self) -> str:
         return "NewCredentials()"
+
+
+class OutsidePassword(Protocol):
+    """One check of a password that the directory keeps."""
+
+    name: str
+    """Of the user, who need not exist yet."""
+    identity: str
+    """The same for every spelling of the person's name."""
+
+    async def verify(self, password: str, budget: str, standing: Standing) -> None:
+        """Raise LoginRefusedError unless it is the person's password."""
+
+    def user_from(self, known: User | None) -> User:
+        """Return the record to store in place of *known*, or raise why there is none."""
 
 
 class _CodeRequired(Exception):
@@ -147,7 +165,13 @@ class LocalUsers:
         self._proofs = Lanes(1, MAX_WAITING_PROOFS, "passwords of the same user")
 
     async def log_in(
-        self, name: str, proof: Proof, attempt: Attempt, new_password: str | None = None
+        self,
+        name: str,
+        proof: Proof,
+        attempt: Attempt,
+        new_password: str | None = None,
+        *,
+        outside: OutsidePassword | None = None,
     ) -> responses.LoginResult:
         """Open a login. Raises LoginRefusedError, LoginThrottledError or NoAccessError.
 
@@ -174,7 +198,9 @@ class LocalUsers:
         known = self._accounts.view(CREDENTIALS).get(name)
         standing = standing_of(known, proof.code, attempt.address)
         try:
-            async with self._proven(name, proof, standing, attempt.address, attempt) as use_code:
+            async with self._proven(
+                name, proof, standing, attempt.address, attempt, outside
+            ) as use_code:
                 if update is not None:
                     await self._protect(name, update)
                 await self._accounts.update(name, open_login)
@@ -203,29 +229,36 @@ class LocalUsers:
     async def reset(self, name: str, new: NewCredentials) -> list[str]:
         """Change a user's credentials without the old ones, and end all their logins."""
         await self._accounts.writable()
-        _check_local(name, existing(name, self._accounts.view(USERS).get(name)))
+        _check_changeable(name, existing(name, self._accounts.view(USERS).get(name)), new)
         await self._protect(name, update := _Update(name, new))
 
         def replace(account: Account) -> Changes:
             user = existing(name, account.user)
-            _check_local(name, user)
+            _check_changeable(name, user, new)
             conditions.check("user", user)
             # A user from a cluster backup has no credentials.
-            if account.credentials is None and new.password is None:
+            stored = account.credentials or (_NO_PASSWORD if user.issuer else None)
+            if stored is None and new.password is None:
                 raise AccountInvalidError(
                     f"user {name} has no password", remedy="set a password in the same reset"
                 )
-            return _store(name, without_logins(user), update.apply(account.credentials))
+            return _store(name, without_logins(user), update.apply(stored))
 
         await self._accounts.update(name, replace)
         return update.recovery_codes
 
     async def change_own(
-        self, person: Person, proof: Proof, attempt: Attempt, new: NewCredentials
+        self,
+        person: Person,
+        proof: Proof,
+        attempt: Attempt,
+        new: NewCredentials,
+        *,
+        outside: OutsidePassword | None = None,
     ) -> list[str]:
         """Change the credentials of *person*, and end their other logins."""
         name, id = person.name, person.login_id
-        _check_local(name, existing(name, self._accounts.view(USERS).get(name)))
+        _check_changeable(name, existing(name, self._accounts.view(USERS).get(name)), new)
         update = _Update(name, new)
 
         def replace(account: Account) -> Changes:
@@ -237,7 +270,7 @@ class LocalUsers:
             return [*_store(name, user, update.apply(credentials)), LOGINS.put(id, kept)]
 
         try:
-            async with self._proven(name, proof, "login", id, attempt) as use_code:
+            async with self._proven(name, proof, "login", id, attempt, outside) as use_code:
                 await self._protect(name, update)
                 await self._accounts.update(name, replace, id)
         except _CodeRequired:
@@ -250,20 +283,28 @@ class LocalUsers:
 
     @contextlib.asynccontextmanager
     async def _proven(
-        self, name: str, proof: Proof, standing: Standing, source: str, attempt: Attempt
+        self,
+        name: str,
+        proof: Proof,
+        standing: Standing,
+        source: str,
+        attempt: Attempt,
+        outside: OutsidePassword | None,
     ) -> AsyncIterator[_UseCode]:
         """Check the password. A LoginRefusedError within counts as a failed guess too."""
         has_state = await self._accounts.load() is not None
         known = self._accounts.view(USERS).get(name)
         # With the generation, a reset also lifts the limits.
-        budget = f"{name} {known.generation if known else ''}"
+        identity = outside.identity if outside else name
+        budget = f"{identity} {known.generation if known else ''}"
         with self._throttle.attempt(budget, source, standing):
-            async with self._proofs.enter((name, standing)):
+            async with self._proofs.enter((identity, standing)):
                 stored = (await self._accounts.read(name)).credentials if has_state else None
-                hash = stored.password_hash.removesuffix(TEMPORARY_MARK) if stored else None
-                verify = partial(passwords.verify_password, proof.password, hash)
-                if not await self._hash(verify, for_stranger=standing == "stranger") or not stored:
-                    raise _wrong_password_error()
+                if outside is None:
+                    stored = await self._verify(proof.password, stored, standing)
+                else:
+                    await outside.verify(proof.password, budget, standing)
+                    stored = stored or _NO_PASSWORD
                 attempt.user = name
                 # Asking for a code, and a recovery code, must work even if the seed's key is lost.
                 needs_seed = proof.code.strip() and not _is_recovery_code(proof.code, stored)
@@ -272,11 +313,27 @@ class LocalUsers:
 
                 def use_code(account: Account) -> tuple[User, Credentials]:
                     user, now = account.user, account.credentials
+                    if outside is not None:
+                        user, now = outside.user_from(user), now or _NO_PASSWORD
                     if user is None or now is None or not _same_secrets(now, stored):
-                        raise _wrong_password_error()
+                        raise self._wrong_password_error()
                     return user, self._use_code(budget, now, totp_secret, proof.code)
 
                 yield use_code
+
+    async def _verify(
+        self, password: str, stored: Credentials | None, standing: Standing
+    ) -> Credentials:
+        if stored is not None and stored.password_hash == _NO_PASSWORD.password_hash:
+            stored = None  # The directory was removed.
+        hash = stored.password_hash.removesuffix(TEMPORARY_MARK) if stored else None
+        verify = partial(passwords.verify_password, password, hash)
+        if not await self._hash(verify, for_stranger=standing == "stranger") or not stored:
+            raise self._wrong_password_error()
+        return stored
+
+    def _wrong_password_error(self) -> LoginRefusedError:
+        return wrong_password_error(has_directory=self._accounts.directory is not None)
 
     def _use_code(self, budget: str, stored: Credentials, secret: str, code: str) -> Credentials:
         """Return the credentials in which *code* is used up, or raise if it is not valid."""
@@ -363,8 +420,10 @@ def _store(name: str, user: User, credentials: Credentials) -> Changes:
     return [USERS.put(name, shown), CREDENTIALS.put(name, credentials)]
 
 
-def _check_local(name: str, user: User) -> None:
-    if user.issuer:
+def _check_changeable(name: str, user: User, new: NewCredentials) -> None:
+    if user.source == "directory" and new.password is not None:
+        raise directory_password_error(name)
+    if user.source == "provider":
         raise AccountConflictError(
             f"{name} has no password in the cluster",
             why=f"the user logs in through {user.issuer}",
@@ -372,8 +431,17 @@ def _check_local(name: str, user: User) -> None:
         )
 
 
-def _wrong_password_error() -> LoginRefusedError:
-    return LoginRefusedError(
-        "wrong user name or password",
-        remedy="try again; an administrator can set a new password with `novacron user reset`",
+def directory_password_error(name: str) -> AccountConflictError:
+    return AccountConflictError(
+        f"{name} has no password in the cluster",
+        why="the directory keeps it",
+        remedy="change the password in the directory; the cluster keeps only the second factor",
     )
+
+
+def wrong_password_error(*, has_directory: bool) -> LoginRefusedError:
+    """The same for every user, so that it does not tell who exists, or where."""
+    remedy = "try again; an administrator can set a new password with `novacron user reset`"
+    if has_directory:
+        remedy = "try again; if it is right, ask an administrator whether your account is disabled or locked"
+    return LoginRefusedError("wrong user name or password", remedy=remedy)

@@ -2,7 +2,7 @@
 
 Every node compares a token with its owner's rights at each call. So that a token which has lost a
 right does not get it back with its owner, a voter also writes the loss into the token's record,
-before and after each change of users, groups or the provider.
+before and after each change of users, groups, the provider or the directory.
 
 Backups of the cluster state leave these records out, and earlier releases do not know their prefix.
 """
@@ -18,8 +18,8 @@ import trio
 
 from novacron.api.errors import ForbiddenError, UnauthenticatedError
 from novacron.api.logins.accounts import QUORUM_TIMEOUT_SECONDS, Accounts
-from novacron.api.logins.person import Rights, rights_of
-from novacron.api.logins.records import GROUPS, PROVIDER_KEY, PROVIDERS, USERS, User
+from novacron.api.logins.person import Rights
+from novacron.api.logins.records import DIRECTORIES, GROUPS, PROVIDERS, USERS, User
 from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, Note, Omitted
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.store import MAX_CHANGES
@@ -315,15 +315,14 @@ class MemberTokens:
             # Not by the views, which may have a new token but not yet the right behind it.
             read_all = collections.read_all
             users = await read_all(USERS, within=QUORUM_TIMEOUT_SECONDS)
-            providers = await read_all(PROVIDERS, within=QUORUM_TIMEOUT_SECONDS)
-            groups = await read_all(GROUPS, within=QUORUM_TIMEOUT_SECONDS)
+            rights_of = await self._accounts.read_rights()
             projects = await read_all(PROJECTS, within=QUORUM_TIMEOUT_SECONDS)
 
             def with_remaining_role(token: MemberToken | None) -> MemberToken | None:
                 if token is None:
                     return None
-                user, provider = users.get(token.owner), providers.get(PROVIDER_KEY)
-                rights = rights_of(user, provider, groups, projects) if user else _NO_RIGHTS
+                user = users.get(token.owner)
+                rights = rights_of(user) if user else _NO_RIGHTS
                 return _with_role(token, remaining_role(token, user, rights, projects))
 
             left = {id: with_remaining_role(self.find(id)) for id in lessened}
@@ -356,7 +355,7 @@ class MemberTokens:
             self._followed = collections
             self._forget_rights()
             collections.subscribe(USERS, self._forget_rights)
-            for collection in (GROUPS, PROVIDERS, PROJECTS):
+            for collection in (GROUPS, PROVIDERS, DIRECTORIES, PROJECTS):
                 collections.subscribe(collection, lambda key: self._forget_rights())
             collections.subscribe(MEMBER_TOKENS, lambda key: self._forget_rights(""))
         return collections
@@ -393,7 +392,7 @@ def _with_role(token: MemberToken, role: Role | None) -> MemberToken:
 
 def _lifetime(owner: User, ttl: float | None, what: str) -> float | None:
     """Return the seconds that a token of *owner* lasts, if *ttl* is asked for."""
-    if not owner.issuer:
+    if owner.source != "provider":
         return ttl
     if ttl is not None and ttl > MAX_PROVIDER_DAYS * _DAY_SECONDS:
         raise TokenInvalidError(

@@ -26,7 +26,7 @@ def with_same_subject(users: Mapping[str, User], name: str, user: User) -> list[
     return sorted(
         other
         for other, one in users.items()
-        if other != name and user.issuer and one.issuer and one.subject == user.subject
+        if other != name and user.source == one.source == "provider" and one.subject == user.subject
     )
 
 

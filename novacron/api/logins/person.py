@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from novacron.api.logins.records import Group, Login, Provider, Roles, User, group_key
+from novacron.api.logins.records import Directory, Group, Login, Provider, Roles, User, group_key
 from novacron.orchestration.frame.records.projects import Project
 from novacron.pacing.rates import address_key
 from novacron.parsing.project_names import DEFAULT_PROJECT
@@ -59,16 +59,17 @@ def has_roles(roles: Roles, projects: Mapping[str, Project]) -> bool:
 def rights_of(
     user: User,
     provider: Provider | None,
+    directory: Directory | None,
     groups: Mapping[str, Group],
     projects: Mapping[str, Project],
 ) -> Rights:
-    """Return what *user* may do. A provider's user needs that provider and a group with a role."""
+    """Return what *user* may do. Any but a local one needs their source, and a group with a role."""
     own = [groups[key] for key in map(group_key, user.groups) if key in groups]
-    is_admitted = not user.issuer or (
-        provider is not None
-        and provider.issuer == user.issuer
-        and any(has_roles(group, projects) for group in own)
-    )
+    if user.source == "directory":
+        has_source = directory is not None
+    else:
+        has_source = provider is not None and provider.issuer == user.issuer
+    is_admitted = not user.issuer or (has_source and any(has_roles(one, projects) for one in own))
     return combine([user, *own] if is_admitted and not user.disabled else [], projects)
 
 

@@ -16,7 +16,12 @@ import trio
 
 from novacron.api.logins import issuers, oidc
 from novacron.api.logins.accounts import Account, Accounts, Changes, new_generation, without_logins
-from novacron.api.logins.claims import explain_missing_groups, groups_of, user_names
+from novacron.api.logins.claims import (
+    MAX_GROUPS_PER_USER,
+    explain_missing_groups,
+    groups_of,
+    user_names,
+)
 from novacron.api.logins.errors import (
     AccountConflictError,
     LoginRefusedError,
@@ -46,7 +51,6 @@ DEVICE_CODES_PER_ADDRESS: Final = (10, 30.0)
 DEVICE_CODES: Final = (60, 2.0)
 METADATA_SECONDS: Final = 10.0
 """Short, since a browser that is sent to a provider that is down gets no useful message."""
-MAX_GROUPS_PER_USER: Final = 200
 TEST_STATE_PREFIX: Final = "test."
 """Tells the web page to leave the provider's response in the address bar."""
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 import shlex
-from typing import Final
+from typing import Final, Literal
 
 from novacron.cluster.collections.collection import (
     SECRET_SUFFIX,
@@ -26,6 +26,10 @@ from novacron.security.access.roles import Role
 TEMPORARY_MARK: Final = ":temporary"
 """Follows the hash of a password that its user must replace. With it, no password matches in
 release b6d326f0, which would ignore a field and open a login."""
+DIRECTORY_ISSUER: Final = "ldap:"
+"""The issuer of the directory's users. No provider has it, so earlier releases give them no rights."""
+
+DirectoryState = Literal["active", "disabled", "expired", "removed"]
 
 
 class Grant(SharedRecord):
@@ -52,9 +56,21 @@ class User(Roles):
     has_totp: bool = False
     last_login_at: float | None = None
     issuer: str = ""
-    """With :attr:`subject`, the identity of a provider's user; empty for a local one."""
+    """With :attr:`subject`, the identity of a provider's or the directory's user; empty for a local one."""
     subject: str = ""
-    groups: tuple[str, ...] = ()  # As of the last login.
+    groups: tuple[str, ...] = ()  # As of the last login, or the last recheck of the directory.
+
+    @property
+    def source(self) -> Literal["local", "provider", "directory"]:
+        if self.issuer == DIRECTORY_ISSUER:
+            return "directory"
+        return "provider" if self.issuer else "local"
+
+    @property
+    def directory_state(self) -> DirectoryState:
+        """What the directory last said. It is no field, so that other users' records and tags stay."""
+        state: DirectoryState = (self.model_extra or {}).get("in_directory", "active")
+        return state
 
 
 class Credentials(SharedRecord):
@@ -99,9 +115,28 @@ class Provider(SharedRecord):
     proxy: str = ""
 
 
+class Directory(SharedRecord):
+    """Empty texts stand for what is usual for the kind of directory."""
+
+    servers: tuple[str, ...]
+    bind_user: str
+    bind_password: str  # Sealed.
+    base: str = ""
+    group_base: str = ""
+    ca_certificate: str = ""
+    label: str = ""
+    name_attribute: str = ""
+    user_filter: str = ""
+    lockout_threshold: int = 0
+    recheck_seconds: float = 60.0
+
+
 def _restore_user(restore: Restore, name: str, user: User) -> Decision:
     """No earlier login fits the restored user, who has no second factor yet."""
     renewed = user.model_copy(update={"generation": secrets.token_hex(8), "has_totp": False})
+    if user.source == "directory" and user.has_totp:
+        command = f"novacron user reset {shlex.quote(name)} --totp"
+        return Decision(renewed, Note(f"user {name}, without a second factor", command))
     if user.issuer:
         return Decision(renewed, Note(f"user {name}"))
     command = f"novacron user reset {shlex.quote(name)} --password{' --totp' * user.has_totp}"
@@ -122,6 +157,21 @@ def _describe_omitted_provider(key: str, provider: Provider) -> Note:
     return Note(f"the identity provider {provider.label}", shlex.join(words))
 
 
+def _describe_omitted_directory(key: str, directory: Directory) -> Note:
+    words = ["novacron", "directory", "set", *directory.servers]
+    for name, field in Directory.model_fields.items():
+        value = getattr(directory, name)
+        if name in ("servers", "bind_password") or value == field.default:
+            continue
+        if name == "ca_certificate":
+            words += ["--directory-ca", "FILE"]
+        elif name == "recheck_seconds":
+            words += ["--recheck", f"{value:g}s"]
+        else:
+            words += [f"--{name.replace('_', '-')}", str(value)]
+    return Note(f"the directory {directory.label}", shlex.join(words))
+
+
 USERS: Final = Collection("users", User, Saved(_restore_user, access="people"), voters_only=True)
 """By name."""
 CREDENTIALS: Final = Collection(
@@ -135,7 +185,7 @@ CREDENTIALS: Final = Collection(
     ),
     voters_only=True,
 )
-"""Of local users, by name."""
+"""By name. Those of the directory's users have no password."""
 GROUPS: Final = Collection(
     "groups", Group, Saved(_restore_group, access="people"), voters_only=True
 )
@@ -152,6 +202,14 @@ PROVIDERS: Final = Collection(
     voters_only=True,
 )
 PROVIDER_KEY: Final = "oidc"
+DIRECTORIES: Final = Collection(
+    f"directories{SECRET_SUFFIX}",
+    Directory,
+    # No release whose backups name only whole kinds has a directory.
+    Omitted(None, _describe_omitted_directory),
+    voters_only=True,
+)
+DIRECTORY_KEY: Final = "ldap"
 
 
 def group_key(name: str) -> str:

@@ -51,6 +51,8 @@ PER_CALLER: Final = (2, 32)
 """The calls of one user or address that are sent at a time, and those that may wait."""
 _UNPARSED: Final = "cannot parse a request that another node passed to this voter"
 """How a voter refuses an operation that its release lacks; it has then changed nothing."""
+FOR_DIRECTORY: Final = "directory:"
+"""Precedes the name of a call with the directory's password, which an earlier release would call wrong."""
 NEXT_VOTER_SECONDS: Final = 12.0
 """After this, no further voter is tried: without a quorum, each takes seconds to say so."""
 
@@ -105,6 +107,11 @@ class VoterRelay:
             return None
         fields = request.model_dump(mode="json", exclude_unset=True)
         prefix = IF_MATCH if caller.if_match else IF_NONE_MATCH if caller.if_none_match else ""
+        user = fields.get("user") if name == "login.password" else str(caller).removeprefix("user:")
+        if name in ("login.password", "account.change") and self._accounts.is_for_directory(
+            str(user)
+        ):
+            prefix += FOR_DIRECTORY
         message = RelayedRequest(
             # An earlier release would ignore the condition, and so must not know the name.
             name=prefix + name,
@@ -177,7 +184,9 @@ class VoterRelay:
         return failure
 
     def _lane_of(self, message: RelayedRequest, caller: Caller) -> tuple[str, str]:
-        """Return the kind of a call and its sender. Strangers and a slow provider delay no other kind."""
+        """Return the kind of a call and its sender. Strangers and a slow source delay no other kind."""
+        if FOR_DIRECTORY in message.name:
+            return "directory", address_key(message.address)
         if message.name == "account.change":
             return "known", str(caller)
         if message.credential:

@@ -24,6 +24,7 @@ from novacron.api.operations.backups import BackupAdministration, BackupOperatio
 from novacron.api.operations.cluster import Cluster
 from novacron.api.operations.cluster_activity import ClusterActivity
 from novacron.api.operations.cluster_shutdown import Shutdown
+from novacron.api.operations.directory import LdapDirectory
 from novacron.api.operations.images import Images
 from novacron.api.operations.models import Models
 from novacron.api.operations.networks import Firewalls, Networks, Nics
@@ -63,6 +64,7 @@ _GROUPS = (
     Logins,
     Users,
     IdentityProvider,
+    LdapDirectory,
     Trust,
     VmOperations,
     Nics,

@@ -41,10 +41,11 @@ TAGGED_RESPONSES: Final[dict[str, Kind]] = {
     "UserGrant": "user",
     "GroupView": "group",
     "ProviderView": "identity provider",
+    "DirectoryView": "directory",
     "DataNetwork": "data network",
 }
 """By the type of a response, the kind of resource whose tag comes with it."""
-_RETURN_WHAT_IS_GONE: Final = frozenset({"user.remove", "provider.remove"})
+_RETURN_WHAT_IS_GONE: Final = frozenset({"user.remove", "provider.remove", "directory.remove"})
 
 _CHANGES: Final[dict[Kind, str]] = {
     "VM": """
@@ -63,6 +64,7 @@ _CHANGES: Final[dict[Kind, str]] = {
     "user": "user.edit user.reset user.remove grant.set grant.remove",
     "group": "group.map group.unmap",
     "identity provider": "provider.set provider.edit provider.remove",
+    "directory": "directory.set directory.edit directory.remove",
     "data network": "cluster.data_network.set cluster.data_network.remove",
 }
 CONDITIONAL_CHANGES: Final[dict[str, Kind]] = {
@@ -86,6 +88,7 @@ _CREATIONS: Final[dict[Created, str]] = {
     "grant": "grant.set",
     "group": "group.map",
     "identity provider": "provider.set",
+    "directory": "directory.set",
     "data network": "cluster.data_network.set",
     "alert receiver": "alert.receiver.add",
 }

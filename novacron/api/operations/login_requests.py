@@ -11,6 +11,11 @@ _PROJECT = "^[A-Za-z0-9]([A-Za-z0-9-]{0,30}[A-Za-z0-9])?$"
 _TEXT = r"^[^\x00-\x1f\x7f]*$"
 
 UserName = Annotated[str, Field(pattern=_NAME), AfterValidator(str.lower)]
+LoginName = Annotated[
+    str,
+    Field(min_length=1, max_length=256, pattern=_TEXT),
+    AfterValidator(lambda name: name.strip().lower()),
+]
 ProjectName = Annotated[str, Field(pattern=_PROJECT), AfterValidator(str.lower)]
 NewPassword = Annotated[str, Field(min_length=12, max_length=256)]
 Code = Annotated[str, Field(max_length=64)]
@@ -37,9 +42,11 @@ class _Proof(Request):
 
 
 class LogIn(_FromClient, _Proof):
-    """A local user's proof."""
+    """The proof of a local user, or of one of the directory."""
 
-    user: UserName = Field(description="The user's name.")
+    user: LoginName = Field(
+        description="The user's name. In the directory, NAME@DOMAIN and DOMAIN\\NAME work too."
+    )
     new_password: NewPassword | None = Field(
         None,
         repr=False,
@@ -166,7 +173,7 @@ class _OfGroup(Request):
         min_length=1,
         max_length=256,
         pattern=_TEXT,
-        description="The group's name, exactly as the provider reports it.",
+        description="The group's name, exactly as the provider or the directory reports it.",
     )
 
 

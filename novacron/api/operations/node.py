@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron.api.errors import NotHereError
+from novacron.api.operations.directory import directory_checks
 from novacron.api.operations.operation import Group, closed, operation
 from novacron.log.component import FILE_NAME
 from novacron.log.pages import read_page
@@ -95,7 +96,8 @@ class Node(Group):
         Starts and removes a small test VM. Failed checks are reported as findings, not errors.
         """
         doctor, security = await self._use(HostDoctor), self._services.security
-        return await doctor.run_host_checks(request.timeout_seconds, security.api_certificate)
+        more = await directory_checks(self._services)
+        return await doctor.run_host_checks(request.timeout_seconds, security.api_certificate, more)
 
     # Not orchestrated: the log matters most on a node whose VM layer has not started.
     @operation("log.list", "GET /node/log", action="log.read", orchestrated=False, gathered=True)

@@ -74,6 +74,7 @@ REQUEST_MODULES = (
     "novacron.orchestration.checks.selftest.requests",
     "novacron.api.operations.login_requests",
     "novacron.api.operations.provider_requests",
+    "novacron.api.operations.directory_requests",
     "novacron.api.operations.token_requests",
     "novacron.monitoring.alerts.requests",
     "novacron.api.operations.log_requests",
@@ -322,6 +323,14 @@ class Services(Record):
     def use_logins(self) -> LoginServices:
         assert self.logins is not None
         return self.logins()
+
+    async def older_nodes(self, spec_version: int) -> list[str]:
+        """Return the names of the nodes whose release is known to lack *spec_version*."""
+        orchestration = self.orchestration
+        if not orchestration or not orchestration.available or orchestration.context.is_standalone:
+            return []
+        peers = (await orchestration.hooks.peer_releases.use())()
+        return sorted(one.name for one in peers if one.spec_version < spec_version)
 
 
 class Group:

@@ -44,19 +44,26 @@ class Logins(_People):
     @closed()
     async def options(self, caller: Caller, request: Nothing) -> responses.LoginOptions:
         """Get the ways to log in."""
-        from novacron.api.logins.records import CREDENTIALS
+        from novacron.api.logins.records import CREDENTIALS, USERS
 
         accounts = self._logins.accounts
         await accounts.load()
-        return {
-            "password": bool(accounts.view(CREDENTIALS)),
+        users, directory = accounts.view(USERS), accounts.directory
+        local = (
+            name for name in accounts.view(CREDENTIALS) if name in users and not users[name].issuer
+        )
+        options: responses.LoginOptions = {
+            "password": directory is not None or any(local),
             "provider": accounts.provider.label if accounts.provider else None,
         }
+        if directory is not None:
+            options["directory"] = directory.label
+        return options
 
     @operation("login.password", "POST /login/password", at_voter="first")
     @closed()
     async def log_in(self, caller: Caller, request: requests.LogIn) -> responses.LoginResult:
-        """Log a local user in. Send the response's token like an API token, to any node."""
+        """Log in as a local user or one of the directory. Send the response's token like an API token, to any node."""
         from novacron.api.logins.ledger import Attempt
         from novacron.api.logins.local import Proof
         from novacron.api.logins.records import USERS
@@ -66,7 +73,9 @@ class Logins(_People):
         if request.user in self._logins.accounts.view(USERS):
             caller.target = f"user:{request.user}"
         attempt = Attempt(caller.source, request.origin)
-        work = self._logins.local.log_in(
+        is_outside = self._logins.accounts.is_for_directory(request.user)
+        passwords = (await self._logins.directory()).passwords if is_outside else self._logins.local
+        work = passwords.log_in(
             request.user, Proof(request.password, request.code), attempt, request.new_password
         )
         replaces = {"temporary_password": "replaced"} if request.new_password else {}
@@ -235,8 +244,11 @@ class Logins(_People):
             request.totp_code,
             renews_codes=request.new_recovery_codes,
         )
+        account = await self._logins.grants.read_user(caller.person.name)
+        is_outside = account["source"] == "directory"
+        passwords = (await self._logins.directory()).passwords if is_outside else self._logins.local
         with _refusal_noted(caller, attempt, "password"):
-            codes = await self._logins.local.change_own(caller.person, proof, attempt, new)
+            codes = await passwords.change_own(caller.person, proof, attempt, new)
         user = await self._logins.grants.read_user(caller.person.name)
         return {"user": user, "recovery_codes": codes}
 
@@ -280,7 +292,7 @@ class Users(_People):
     @operation("user.list", "GET /users", action="user.read")
     @closed()
     async def list_users(self, caller: Caller, request: Nothing) -> responses.UserList:
-        """List the local users, and those of the provider who have logged in."""
+        """List the local users, and those of the provider and the directory who have logged in."""
         return {"users": await self._logins.grants.list_users()}
 
     @operation("user.read", "GET /users/{user}")
@@ -318,8 +330,8 @@ class Users(_People):
     @operation("user.reset", "POST /users/{user}/reset", at_voter="any")
     @closed()
     async def reset(self, caller: Caller, request: requests.ResetUser) -> responses.UserSecrets:
-        """Set a local user's password or second factor. It ends their logins, and forgets their
-        failed attempts."""
+        """Set a local user's password or second factor, or the second factor of a user of the
+        directory. It ends their logins, and forgets their failed attempts."""
         from novacron.api.logins.local import NewCredentials
 
         caller.target = f"user:{request.user}"
@@ -366,7 +378,7 @@ class Users(_People):
     @operation("group.list", "GET /groups", action="user.read")
     @closed()
     async def list_groups(self, caller: Caller, request: Nothing) -> responses.GroupList:
-        """List the provider's groups that have a role."""
+        """List the groups of the provider and the directory that have a role."""
         return {"groups": await self._logins.grants.list_groups()}
 
     @operation("group.read", "GET /groups/{group}", action="user.read")
@@ -378,7 +390,7 @@ class Users(_People):
     @operation("group.map", "POST /groups/map", at_voter="any")
     @closed()
     async def map_group(self, caller: Caller, request: requests.MapGroup) -> responses.GroupView:
-        """Give the members of a provider's group a role, in the cluster or in a project."""
+        """Give the members of a provider's or the directory's group a role, in the cluster or in a project."""
         caller.target = (
             f"group:{request.group} project={request.project or '*'} role={request.role}"
         )

@@ -37,9 +37,10 @@ _CONFIGURATIONS: Final[dict[Kind, Callable[[Any], object]]] = {
     "site": _without("trust", "token_hash"),  # The partner updates its CAs and revocations.
     "source": _without(),  # Its secrets are sealed.
     # The password is in another record. A new one shows in the random `generation`.
-    "user": _without("last_login_at", "groups"),
+    "user": _without("last_login_at", "groups", "in_directory"),
     "group": _without(),
     "identity provider": _without(),  # Its secrets are sealed.
+    "directory": _without(),
     "data network": str,
 }
 

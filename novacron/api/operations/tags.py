@@ -47,8 +47,8 @@ TAGS: Final = (
     Tag("projects", "project", "Projects, with their quotas and members."),
     Tag(
         "users",
-        "user grant group provider",
-        "Users, their grants, and the identity provider with its groups.",
+        "user grant group provider directory",
+        "Users, their grants, the identity provider and the directory, and their groups.",
     ),
     Tag("logins", "login session account whoami", "Logging in, and the caller's own account."),
     Tag("tokens", "token account.token user.token", "API tokens."),

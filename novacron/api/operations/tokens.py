@@ -220,14 +220,10 @@ class OwnTokens(Group):
 
     async def _check_releases(self) -> None:
         """An earlier release would reject the token, and as a voter not record its end."""
-        orchestration = self._services.orchestration
-        if not orchestration or not orchestration.available or orchestration.context.is_standalone:
-            return
-        peers = (await orchestration.hooks.peer_releases.use())()
-        if older := [one.name for one in peers if one.spec_version < MEMBER_TOKENS_SPEC_VERSION]:
+        if older := await self._services.older_nodes(MEMBER_TOKENS_SPEC_VERSION):
             raise VmConflictError(
                 "cannot create the token",
-                why=f"the release on {', '.join(sorted(older))} does not know the tokens of members",
+                why=f"the release on {', '.join(older)} does not know the tokens of members",
                 remedy="ask an administrator to upgrade all nodes, or to create a token for the project",
             )
 

@@ -208,7 +208,7 @@ def _login_row(one: responses.LoginView) -> list[object]:
 COMMANDS = [
     Command(
         "login - Log in to a cluster",
-        "Log in through the cluster's identity provider if it has one, or as a local user. The login is\nsaved in a context, which becomes the current one. Without a terminal, the user name, the password\nand the code are read from standard input, one a line.",
+        "Log in through the cluster's identity provider if it has one, or with a password. The login is\nsaved in a context, which becomes the current one. Without a terminal, the user name, the password\nand the code are read from standard input, one a line.",
         {
             "novacron login https://node-a:7400 --ca-file ca.pem": "the first time",
             "novacron login https://node-a.example.org:7400": "if the system trusts its certificate",

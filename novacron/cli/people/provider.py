@@ -31,7 +31,9 @@ def _format_group(args: argparse.Namespace, group: responses.GroupView) -> str:
     return f"roles of the group {cell(group['name'])}: {cell(roles)}"
 
 
-_GROUP = argument("GROUP", "the group's name, exactly as the provider reports it", type=str.strip)
+_GROUP = argument(
+    "GROUP", "the group's name, exactly as the provider or the directory reports it", type=str.strip
+)
 _SET = "novacron provider set https://id.example.org/realms/it --client-id novacron"
 _PUBLIC = flag("--public", "the client has no secret")
 _DEVICE_PUBLIC = flag("--device-public", "send no secret in the device flow", newer=True)
@@ -123,8 +125,8 @@ COMMANDS = [
         default="show",
     ),
     Group(
-        "group - Give the provider's groups a role",
-        "Give the members of a group at the identity provider a role, in the cluster or in a project.\nSomeone in no such group cannot log in. The default action is `list`.",
+        "group - Give groups of people a role",
+        "Give the members of a group at the identity provider or in the directory a role, in the cluster or\nin a project. Someone in no such group cannot log in. The default action is `list`.",
         {"novacron group map platform --role operator --project shop": ""},
         Command(
             "list - List the groups that have a role",

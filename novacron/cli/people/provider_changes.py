@@ -13,14 +13,13 @@ from novacron.cli.output.result import can_ask, confirmed, print_result, print_w
 from novacron.cli.output.tables import cell
 from novacron.cli.people.last_administrator import send_or_confirm_lockout
 from novacron.cli.people.prompts import ask, require_confidential
+from novacron.cli.people.secret_files import read_certificate
 from novacron.cli.stored import ArgumentError
-from novacron.parsing.text import decode, format_count
-from novacron.system import rights
+from novacron.parsing.text import format_count
 
 if TYPE_CHECKING:
     from novacron import responses
 
-_MAX_CA_BYTES = 32768
 _MAX_NAMES_SHOWN = 10
 _TEXTS = (
     *("issuer", "client_id", "label", "scopes", "name_claim", "groups_claim", "proxy"),
@@ -84,7 +83,9 @@ def remove_provider(args: argparse.Namespace) -> int:
 def _given(args: argparse.Namespace) -> Body:
     body: Body = {name: value.strip() for name in _TEXTS if (value := vars(args)[name]) is not None}
     if args.provider_ca is not None:
-        body["ca_certificate"] = args.provider_ca and _read_certificate(Path(args.provider_ca))
+        body["ca_certificate"] = args.provider_ca and read_certificate(
+            Path(args.provider_ca), "provider"
+        )
     if args.device_public:
         body["device_public"] = True
     return body
@@ -92,26 +93,6 @@ def _given(args: argparse.Namespace) -> Body:
 
 def _ask_secret(subject: str) -> str:
     return ask(subject, hidden=True).strip()
-
-
-def _read_certificate(path: Path) -> str:
-    try:
-        with rights.as_reader(path), path.open("rb") as file:
-            content = file.read(_MAX_CA_BYTES + 1)
-        if len(content) > _MAX_CA_BYTES:
-            raise ValueError("it is larger than 32 KiB")
-        # Bundles have comments in any alphabet, which OpenSSL refuses.
-        if not (text := decode(content).encode("ascii", "ignore").decode()):
-            raise ValueError("it is empty")
-        return text
-    except (OSError, ValueError) as exc:
-        raise ArgumentError(
-            f"cannot read the CA certificate {path}",
-            why="it is not text"
-            if isinstance(exc, UnicodeError)
-            else getattr(exc, "strerror", None) or str(exc),
-            remedy="give a PEM file with the CA of the provider's TLS certificate",
-        ) from exc
 
 
 def _change(

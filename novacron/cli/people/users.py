@@ -162,7 +162,9 @@ def _format_secrets(result: responses.UserSecrets, done: str) -> Iterator[str]:
 
 def _user_row(one: responses.UserView) -> list[object]:
     roles = "disabled" if one["disabled"] else format_roles(one["cluster_role"], one["projects"])
-    totp = one["has_totp"] if one["source"] == "local" else None
+    if not one["disabled"] and (state := one.get("directory_state")) not in (None, "active"):
+        roles = f"{state} in the directory"
+    totp = None if one["source"] == "provider" else one["has_totp"]
     return [one["name"], one["source"], roles, totp, format_time(one["last_login_at"])]
 
 
@@ -172,6 +174,9 @@ def _format_user(args: argparse.Namespace, user: responses.UserView) -> str:
         identity["password"] = "temporary"
     if user["source"] == "provider":
         identity = {"issuer": user["issuer"], "subject": user["subject"], "groups": user["groups"]}
+    if user["source"] == "directory":
+        identity |= {"id": user["subject"], "in directory": user.get("directory_state")}
+        identity["groups"] = user["groups"]
     return pairs(
         {
             "name": user["name"],
@@ -203,7 +208,7 @@ def _format_namesakes(user: responses.UserView) -> str:
 
 def _format_removed(args: argparse.Namespace, user: responses.UserView) -> str:
     text = f"removed user {cell(user['name'])}, and ended their logins"
-    if user["source"] == "provider":
+    if user["source"] != "local":
         text += "\nThey can log in again for as long as one of their groups has a role."
     return text + _format_namesakes(user)
 
@@ -272,11 +277,11 @@ REVOKE = Command(
 COMMANDS = [
     Group(
         "user - Manage the people who log in",
-        "Manage local users, and those who log in through the identity provider. Passwords and codes are\nasked for on the terminal, or read from standard input, one a line. The default action is `list`.",
+        "Manage local users, and those who log in through the identity provider or the directory. Passwords\nand codes are asked for on the terminal, or read from standard input, one a line. The default action\nis `list`.",
         {"novacron user add ada --role admin": "asks for a password, and sets up TOTP"},
         Command(
             "list - List users",
-            "List the local users, and those of the provider who have logged in.",
+            "List the local users, and those of the provider and the directory who have logged in.",
             {"novacron user list --json": ""},
             Call(
                 "GET /users",

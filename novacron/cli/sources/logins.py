@@ -13,7 +13,8 @@ from novacron.cli.client import NodeClient
 from novacron.cli.options import one_of, option
 from novacron.cli.output.result import can_ask, confirmed
 from novacron.cli.output.tables import cell
-from novacron.cli.people.prompts import ask, require_confidential
+from novacron.cli.people.prompts import require_confidential
+from novacron.cli.people.secret_files import read_password
 from novacron.cli.sources.calls import SOURCE_TIMEOUT_SECONDS, parse_source_text
 from novacron.cli.stored import ArgumentError
 from novacron.cli.vm.arguments import MAX_FILE_BYTES, read_file, read_secret
@@ -108,18 +109,4 @@ def read_credentials(args: argparse.Namespace, client: NodeClient) -> dict[str, 
     require_confidential(client)
     if args.ssh_key_file is not None:
         return {"private_key": read_secret(args.ssh_key_file)}
-    return {"password": _read_password(args.password_file)}
-
-
-def _read_password(name: str) -> str:
-    """Unlike ``read_secret``, keep the spaces around it."""
-    if name == "-":
-        return ask("password", hidden=True)
-    content = read_file(Path(name).expanduser(), "the password file")
-    lines = read_text(content, f"read {name}").strip("\r\n").splitlines()
-    if len(lines) != 1:
-        raise ArgumentError(
-            f"{name} {'has several lines' if lines else 'is empty'}",
-            remedy="put only the password into it",
-        )
-    return lines[0]
+    return {"password": read_password(args.password_file)}

@@ -230,6 +230,7 @@ RULES: dict[str, Rule] = {
             *("user.add", "user.edit", "user.reset", "user.remove", "grant.set", "grant.remove"),
             *("group.map", "group.unmap", "provider.set", "provider.remove"),
             *("provider.edit", "provider.test"),
+            *("directory.set", "directory.edit", "directory.remove", "directory.test"),
         )
     },
     # The voter's gate authenticates, authorizes and audits the call inside.
@@ -431,7 +432,7 @@ FREES_SPACE = frozenset(
 
 CONFIDENTIAL_ACTIONS = frozenset(
     {"login.password", "login.provider", "account.change", "user.add", "user.reset", "provider.set"}
-    | {"provider.edit", "provider.test"}
+    | {"provider.edit", "provider.test", "directory.set", "directory.edit"}
     | {"alert.receiver.add", "source.add", "source.edit"}
 )
 """The actions that carry a password or its like, and so need TLS except on loopback."""

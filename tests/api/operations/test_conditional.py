@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tempfile
 import time
 from functools import partial
 from pathlib import Path
@@ -24,6 +25,7 @@ from novacron.orchestration.component import Orchestration
 from novacron.parsing.entity_tags import tag_of
 from tests.api import vm_layer
 from tests.api.grpc.client import connected, failure, waited
+from tests.api.logins.directory.mock import mock_directory
 from tests.api.logins.people import PASSWORD, Visitor, admin_of
 from tests.api.logins.people import cheap_hashes as cheap_hashes
 from tests.api.logins.people import patience as patience
@@ -52,7 +54,7 @@ _REFUSING = {
         vm.pause vm.resume vm.exec vm.recover vm.name.release backup.attach backup.detach
         backup.give backup.verify backup.target.prune backup.target.unlock pool.check alert.test
         environment.refresh node.doctor certificate.renew task.cancel cluster.test cluster.scrub
-        cluster.backup cluster.upload_backup provider.test.begin provider.test.finish
+        cluster.backup cluster.upload_backup provider.test.begin provider.test.finish directory.test
         login.password login.redirect.begin login.redirect.finish login.device.begin
         login.device.finish transfer.pause transfer.resume transfer.cancel transfer.limit
         source.scan vm.import.limit
@@ -268,6 +270,15 @@ async def walk_records(admin: Visitor) -> None:
         await change("provider.set", **client, label="ID")
         await change("provider.edit", label="Login")
         await change("provider.remove")
+
+    with tempfile.TemporaryDirectory() as folder:
+        async with mock_directory(Path(folder)) as directory:
+            assert_stale(await send(admin, "directory.set", "*", **directory.request()))
+            await create_once(admin, "directory.set", **directory.request())
+            change = Walk(admin, await etag(admin, "/directory"))
+            await change("directory.set", **directory.request(), label="Corp")
+            await change("directory.edit", label="Office")
+            await change("directory.remove")
 
 
 async def refusals_and_spellings(admin: Visitor) -> None:

@@ -89,6 +89,11 @@ ELSEWHERE = {
         for name in ROWS
         if name.startswith(("provider.", "login.redirect.", "login.device."))
     },
+    **{
+        name: "logins/directory/test_people.py, because it takes a directory"
+        for name in ROWS
+        if name.startswith("directory.")
+    },
 }
 NEED_A_PEER = {
     *(f"transfer.{verb}" for verb in ("start", "read", "limit", "pause", "resume", "cancel")),

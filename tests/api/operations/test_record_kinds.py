@@ -5,7 +5,15 @@ import shlex
 
 import pytest
 
-from novacron.api.logins.records import CREDENTIALS, LOGINS, PROVIDERS, Credentials, Provider
+from novacron.api.logins.records import (
+    CREDENTIALS,
+    DIRECTORIES,
+    LOGINS,
+    PROVIDERS,
+    Credentials,
+    Directory,
+    Provider,
+)
 from novacron.api.operations.record_kinds import MODULES, record_kinds
 from novacron.cli.parser import build_parser, with_action
 from novacron.cluster.collections.collection import BOOKKEEPING, Collection, SharedRecord
@@ -73,6 +81,17 @@ def records_with_secrets():
             CEPH_POOLS.put("fast", CephPool(settings=ceph)),
             CEPH_POOLS.put("removed", CephPool(settings=None)),
             PROVIDERS.put("oidc", provider),
+            DIRECTORIES.put(
+                "ldap",
+                Directory(
+                    servers=("ldaps://dc1",),
+                    bind_user="svc@corp",
+                    bind_password=SECRET,
+                    base="OU=Our staff",
+                    ca_certificate="PEM",
+                    recheck_seconds=30,
+                ),
+            ),
             CREDENTIALS.put("ada", Credentials(password_hash=SECRET)),
             (LOGINS.prefix + SECRET, b"{}"),
             (f"c/later.secret/{SECRET}", SECRET.encode()),
@@ -109,7 +128,7 @@ def test_a_backup_names_what_it_lacks_without_a_secret():
     assert [one["kind"] for one in lacking] == [
         *["backup-targets"] * 3,
         *["alert-receivers"] * 2,
-        *("sources", "ceph-pools", "providers", "credentials", "later"),
+        *("sources", "ceph-pools", "providers", "directories", "credentials", "later"),
     ]
     assert parsed(lacking[0]["command"]).location == "/mnt/our backups"
     for one in lacking[:-1]:

@@ -80,7 +80,7 @@ class DoctorServices(FeatureServices):
             await self._doctor.remove_leftovers()
 
     async def run_host_checks(
-        self, timeout_seconds: float, certificate: ApiCertificate | None
+        self, timeout_seconds: float, certificate: ApiCertificate | None, more: Mapping[str, Check]
     ) -> responses.DoctorReport:
         await _to_check(self._networks)
         backups = await _to_check(self._backups)
@@ -95,7 +95,7 @@ class DoctorServices(FeatureServices):
             targets = {**targets, "cpu": partial(check_cpus, self._host, nodes, self._cluster)}
         if certificate is not None:
             targets = {**targets, "api-certificate": partial(check_api_certificate, certificate)}
-        return await self._doctor.run_host_checks(timeout_seconds, targets)
+        return await self._doctor.run_host_checks(timeout_seconds, {**targets, **more})
 
     def _more_checks(self) -> Mapping[str, Check]:
         disk = partial(check_disk, self._reserve)

@@ -19,7 +19,7 @@ const projectChoices = (projects) => projects.map(({ name }) => [name, name]);
 /** Open the dialog that gives a user a role, in `project` if given. */
 export async function grantRole(project) {
   const [{ users }, projects] = await Promise.all([get("/users"), loadProjects()]);
-  if (!users.length) throw new Error("There are no users yet. Add one under Users, or map a group of the identity provider.");
+  if (!users.length) throw new Error("There are no users yet. Add one under Users, or map a group of the identity provider or the directory.");
   const fields = [
     select("User", "user", users.map(({ name }) => [name, name])),
     select("Project", "project", projectChoices(projects), project),
@@ -41,7 +41,7 @@ export async function grantRole(project) {
 export async function mapGroup(project) {
   const projects = projectChoices(await loadProjects());
   const fields = [
-    field("Group", "group", { required: true, hint: "Exactly as the identity provider reports it, letter case included" }),
+    field("Group", "group", { required: true, hint: "Exactly as the identity provider or the directory reports it, letter case included" }),
     project ? select("Project", "project", projects, project) : select("Project", "project", [["", "The whole cluster"], ...projects]),
     select("Role", "role", project ? PROJECT_ROLES : [...PROJECT_ROLES, ["admin", "admin: only in the whole cluster"]]),
   ];

@@ -49,7 +49,7 @@ function reportNamesakes({ name, namesakes }) {
 export function editUser(one) {
   const fields = [
     isSelf(one) && warning("You are logged in as this user, and can lock yourself out."),
-    select("Role in the cluster", "role", [["none", NO_ROLE], ...CLUSTER_ROLES], one.role, { hint: one.source === "provider" && "A group can give a higher role" }),
+    select("Role in the cluster", "role", [["none", NO_ROLE], ...CLUSTER_ROLES], one.role, { hint: one.source !== "local" && "A group can give a higher role" }),
     checkbox("Disabled: end and refuse the user's logins", "disabled", one.disabled),
   ];
   openForm(`Edit ${one.name}`, "Save", fields, (request) => {
@@ -59,10 +59,11 @@ export function editUser(one) {
 }
 
 export function resetUser(one) {
+  const isLocal = one.source === "local";
   const fields = [
-    h("p", {}, `This ends all logins of ${one.name}. Empty fields keep the password.`),
-    newPasswordFields("New password", "password", false),
-    checkbox("Temporary: the user must replace it at the next login", "temporary", true),
+    h("p", {}, `This ends all logins of ${one.name}. ${isLocal ? "Empty fields keep the password." : "The password stays that in the directory."}`),
+    isLocal && newPasswordFields("New password", "password", false),
+    isLocal && checkbox("Temporary: the user must replace it at the next login", "temporary", true),
     select("Second factor", "totp", [["", "Unchanged"], ["none", "None: the user sets up a new one under Account"], ["new", NEW_KEY]]),
   ];
   openForm(`Reset ${one.name}`, "Reset", fields, (values) => sendCredentials((request) => post(path`/users/${one.name}/reset`, request), values));
@@ -71,7 +72,7 @@ export function resetUser(one) {
 export async function removeUser(one) {
   const consequence = [
     "The user's roles, logins, open consoles and project tokens end.",
-    one.source === "provider" && " They can log in again while one of their groups has a role; disable them to prevent that.",
+    one.source !== "local" && " They can log in again while one of their groups has a role; disable them to prevent that.",
     isSelf(one) && " You are logged in as this user, and will be logged out.",
   ];
   async function remove({ revoke_tokens }) {

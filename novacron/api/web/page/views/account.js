@@ -50,7 +50,9 @@ function credentialCards(me, codesLeft, done) {
       ];
   return [
     card("Second factor", factor),
-    card("Password", h("p", {}, "If you forget it, an administrator can give you a temporary one."), row(opener("Change password", changePassword))),
+    me.source === "directory"
+      ? card("Password", h("p", {}, "You log in with your password in the directory. Change it there."))
+      : card("Password", h("p", {}, "If you forget it, an administrator can give you a temporary one."), row(opener("Change password", changePassword))),
     card(
       "Recovery codes",
       h("p", {}, badge(codesLeft ? `${codesLeft} left` : "None", codesLeft >= FEW_RECOVERY_CODES ? "ok" : "warning")),
@@ -98,7 +100,7 @@ export default () => {
     render: ({ me, codesLeft, logins }) => [
       heading("Account"),
       outcome && h("p", { class: "banner good", role: "status", key: "outcome" }, outcome),
-      me ? [grid(profileCard(me), me.source === "local" ? credentialCards(me, codesLeft, done) : providerCard(me)), loginsSection(logins)] : tokenCard(),
+      me ? [grid(profileCard(me), me.source === "provider" ? providerCard(me) : credentialCards(me, codesLeft, done)), loginsSection(logins)] : tokenCard(),
     ],
   };
 };

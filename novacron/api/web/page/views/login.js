@@ -43,8 +43,9 @@ export async function finishProviderLogin() {
 }
 
 /** `attempt(work)` runs a login, which resolves to whether it is complete, and shows its error. */
-function passwordForm(attempt, className) {
+function passwordForm(attempt, className, directory) {
   const [name, nameLabel] = input("User", { autocomplete: "username" });
+  if (directory) nameLabel.append(note(`Your name in ${directory}, or that of a local user`));
   const [password, passwordLabel] = input("Password", { type: "password", autocomplete: "current-password" });
   const [code, codeLabel] = input("Code", { autocomplete: "one-time-code", required: false });
   codeLabel.append(note("From your authenticator app, or a recovery code"));
@@ -106,7 +107,7 @@ function tokenForm(attempt, hint) {
 
 /** Fill `box` with the ways to log in, and wait until one has worked. */
 async function offerLogins(box, title, tokenHint, { refusal, withToken } = {}) {
-  const { password, provider } = await get("/login").catch(() => ({}));
+  const { password, provider, directory } = await get("/login").catch(() => ({}));
   const hasPeople = Boolean(password || provider);
   const errorBox = h("div", {}, refusal && errorBanner(refusal));
   return new Promise((resolve) => {
@@ -124,7 +125,7 @@ async function offerLogins(box, title, tokenHint, { refusal, withToken } = {}) {
       isSecureContext
         ? [
             provider && button(`Log in with ${provider}`, attempt(beginProviderLogin), { class: "primary" }),
-            password && passwordForm(attempt, provider ? null : "primary"),
+            password && passwordForm(attempt, provider ? null : "primary", directory),
           ]
         : warning("People can log in only over HTTPS.");
 

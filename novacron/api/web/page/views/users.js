@@ -9,15 +9,16 @@ import { Listing } from "../parts/table.js";
 import { addUser, editUser, isSelf, removeUser, resetUser } from "../parts/user-forms.js";
 import { actionButton, badge, heading, note, warning } from "../parts/widgets.js";
 
-const state = (one) => (one.disabled ? "disabled" : "enabled");
+const isOut = (one) => (one.directory_state ?? "active") !== "active";
+const state = (one) => (one.disabled || isOut(one) ? "disabled" : "enabled");
 // No role applies to a disabled user, but their own ones return with them.
 const roles = (one) => formatRoles(one.disabled ? { cluster_role: one.role, projects: one.grants } : one);
 const password = (one) => (one.has_temporary_password ? "Temporary password" : "Password");
-const proof = (one) => (one.source === "provider" ? "Identity provider" : `${password(one)}${one.has_totp ? " and code" : ""}`);
+const proof = (one) => (one.source === "provider" ? "Identity provider" : `${one.source === "directory" ? "Directory" : password(one)}${one.has_totp ? " and code" : ""}`);
 
 const USER_COLUMNS = [
   { title: "Name", value: (one) => one.name, cell: (one) => [one.name, note(isSelf(one) && "You")] },
-  { title: "State", value: state, cell: (one) => badge(state(one)) },
+  { title: "State", value: state, cell: (one) => [badge(state(one)), note(isOut(one) && `In the directory: ${one.directory_state}`)] },
   {
     title: "Roles",
     long: true,
@@ -32,7 +33,7 @@ const USER_COLUMNS = [
     cell: (one) => [
       actionButton("Edit", () => editUser(one)),
       // Resetting oneself would end the login. Account does the same, and keeps it.
-      one.source === "local" && !isSelf(one) && actionButton("Reset", () => resetUser(one)),
+      one.source !== "provider" && !isSelf(one) && actionButton("Reset", () => resetUser(one)),
       actionButton("Remove", () => removeUser(one)),
     ],
   },
@@ -60,7 +61,7 @@ const TABS = {
     columns: USER_COLUMNS,
     load: async () => ({ rows: (await get("/users")).users }),
     action: ["Add user", addUser],
-    none: "No users yet. Those of the identity provider appear at their first login.",
+    none: "No users yet. Those of the identity provider or the directory appear at their first login.",
   },
   Grants: {
     columns: GRANT_COLUMNS,
@@ -71,11 +72,11 @@ const TABS = {
   Groups: {
     columns: GROUP_COLUMNS,
     async load() {
-      const [{ groups }, { provider }] = await Promise.all([get("/groups"), get("/login")]);
-      return { rows: groupRows(groups), problem: !provider && "Groups have no members until an identity provider is set with: novacron provider set" };
+      const [{ groups }, { provider, directory }] = await Promise.all([get("/groups"), get("/login")]);
+      return { rows: groupRows(groups), problem: !provider && !directory && "Groups have no members until an identity provider or a directory is set with: novacron provider set, or novacron directory set" };
     },
     action: ["Map group", mapGroup],
-    none: "No group of the identity provider has a role.",
+    none: "No group of the identity provider or the directory has a role.",
   },
   Logins: {
     columns: LOGIN_COLUMNS,
