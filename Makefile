@@ -27,7 +27,7 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Install system packages before the targets that need them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-nfs test-san test-guest test-host test-matrix simulate soak bench lint lint-provider provider format native-test fuzz docs docs-provider manual lock wheel wheel-client deb deb-client deb-opentofu deb-test-guest repository clean
+.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-nfs test-san test-guest test-host test-matrix simulate soak bench lint lint-provider provider format native-test fuzz docs docs-provider manual lock wheel wheel-client deb deb-client deb-opentofu deb-test-guest deb-file-reader repository clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.14]'
@@ -55,6 +55,7 @@ packages: ## Like run-packages, plus the packages that the tests use.
 # Precompile bytecode, or every worker and test subprocess would compile the tests again.
 define pytest
 @$(BIN)/python -m guest || echo 'Tests that boot a guest cannot run.' >&2
+@$(BIN)/python -m guest.file_reader || echo 'Tests that read files from backups cannot run.' >&2
 @PYTHONDONTWRITEBYTECODE= exec $(2) $(BIN)/python -m pytest -q -rsfE -n $(JOBS) $(1) $(OPTIONS) $(ARGS)
 endef
 # Each file runs on one worker, so that its shared fixtures are set up once.
@@ -116,7 +117,7 @@ test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs, NFS and 
 	@$(BIN)/python -m pytest -v tests/guest/secure_boot.py tests/guest/tpm_shared_pools.py $(ARGS) || [ $$? = 5 ]
 	@$(BIN)/python -m pytest -v tests/guest/every_hardware.py tests/guest/memtest_migrations.py $(ARGS) || [ $$? = 5 ]
 	@tests/lab/prepare
-	@$(BIN)/python -m pytest -v tests/guest/emulated_devices.py tests/guest/generation_id.py $(ARGS) || [ $$? = 5 ]
+	@$(BIN)/python -m pytest -v tests/guest/emulated_devices.py tests/guest/generation_id.py tests/guest/reader_large_files.py $(ARGS) || [ $$? = 5 ]
 	@$(BIN)/python -m pytest -v tests/guest/self_test.py tests/guest/self_test_disk.py tests/guest/self_test_kills.py tests/guest/self_test_speed.py $(ARGS) || [ $$? = 5 ]
 	@exec $(BIN)/python -m pytest -v tests/guest/debian_guest.py $(ARGS)
 
@@ -202,10 +203,11 @@ wheel-client: ## Build the command line alone as a pure Python wheel into dist/.
 provider: ## Build the OpenTofu provider as a mirror in dist/provider. For fewer platforms: make provider PLATFORMS=host.
 	@$(MAKE) -C integrations/opentofu build
 
-deb: ## Build the Debian package for this system's release, and those of the test guest and the OpenTofu provider, into dist/.
+deb: ## Build the Debian package for this system's release, and those of the test guest, the file reader and the OpenTofu provider, into dist/.
 	@PYTHON=/usr/bin/python3 tests/install-packages --run dh:debhelper /usr/bin/g++:build-essential npm:npm
 	@configs/debian/build
 	@configs/debian/build-test-guest
+	@configs/debian/build-file-reader
 	@configs/debian/build-opentofu --optional
 
 deb-client: ## Build only the package novacron-client: the command line, without a node or QEMU.
@@ -217,6 +219,10 @@ deb-opentofu: ## Build only the package novacron-opentofu: the provider, where O
 deb-test-guest: ## Build only the package novacron-test-guest, which `novacron cluster test` boots.
 	@PYTHON=/usr/bin/python3 tests/install-packages --run objcopy:binutils /usr/bin/gcc:gcc
 	@configs/debian/build-test-guest
+
+deb-file-reader: ## Build only the package novacron-file-reader, which reads single files from backups.
+	@PYTHON=/usr/bin/python3 tests/install-packages --run objcopy:binutils /usr/bin/gcc:gcc
+	@configs/debian/build-file-reader
 
 repository: ## Build the packages for Debian 12 and 13 into a signed apt repository: make repository KEY=ops@example.org.
 	@tests/install-packages --only gpg:gnupg dpkg-scanpackages:dpkg-dev

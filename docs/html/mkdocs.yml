@@ -207,6 +207,7 @@ nav:
       - internals/pool-drivers.md
       - internals/merges.md
       - internals/disk-errors.md
+      - internals/file-reader.md
       - internals/state.md
       - internals/shutdown.md
       - internals/failover-in-tasks.md

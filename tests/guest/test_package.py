@@ -11,6 +11,7 @@ import pytest
 
 from guest.build import CHECKOUT, GuestError, build, run
 from guest.package import DOCUMENTS, FILES, owner_of, sources_of
+from novacron.vm.file_reader import guest_files
 
 
 @pytest.mark.parametrize(
@@ -59,3 +60,21 @@ def test_the_package_holds_the_guest_and_names_all_that_is_in_it(tmp_path: Path)
         owner = owner_of(Path("/usr/lib/x86_64-linux-gnu", Path(name).name))
         assert (tree / DOCUMENTS / "licenses" / owner.partition(":")[0]).stat().st_size
         assert run("dpkg-query", "--show", "--showformat=${source:Package}", owner) in sources
+
+
+def test_the_file_readers_package_names_what_is_in_it_and_nothing_else(tmp_path: Path) -> None:
+    run(str(CHECKOUT / "configs/debian/build-file-reader"), str(tmp_path))
+    [package] = tmp_path.glob("novacron-file-reader_*_all.deb")
+    tree = tmp_path / "tree"
+    run("dpkg-deb", "--raw-extract", str(package), str(tree))
+    run("md5sum", "--check", "DEBIAN/md5sums", cwd=tree)
+    installed = tree / guest_files.DIRECTORIES[-1].relative_to("/")
+    assert sorted(path.name for path in installed.iterdir()) == sorted(guest_files.FILES)
+
+    built_using = run("dpkg-deb", "--field", str(package), "Built-Using")
+    sources = dict(re.findall(r"(\S+) \(= (\S+)\)", built_using))
+    assert {"linux", "busybox", "lvm2", "ntfs-3g", "glibc", "systemd"} <= sources.keys()
+    assert "gnutls28" not in sources  # fetched for a program of NTFS-3G that stays outside
+    assert f"Debian {sources['linux']} ".encode() in (installed / "kernel").read_bytes()
+    licences = tree / "usr/share/doc" / guest_files.PACKAGE / "licenses"
+    assert {"lvm2", "ntfs-3g", "libc6", "libudev1"} <= {path.name for path in licences.iterdir()}

@@ -182,12 +182,21 @@ def package(suite: str) -> Path:
 
 def guest_package() -> Path:
     """The package novacron-test-guest, which serves every Debian release."""
-    script = CHECKOUT / "configs/debian/build-test-guest"
+    return _package_of_guest("test-guest")
+
+
+def file_reader_package() -> Path:
+    """The package novacron-file-reader, which serves every Debian release."""
+    return _package_of_guest("file-reader")
+
+
+def _package_of_guest(name: str) -> Path:
+    script = CHECKOUT / f"configs/debian/build-{name}"
     folders = ("guest", "native/loads")
     sources = (path for path in sorted(files()) if any(map(path.is_relative_to, folders)))
     inputs = b"".join(bytes(path) + (CHECKOUT / path).read_bytes() for path in sources)
     digest = hashlib.sha256(script.read_bytes() + inputs).hexdigest()
-    [found] = cached("package-test-guest", digest, lambda into: run(script, into)).iterdir()
+    [found] = cached(f"package-{name}", digest, lambda into: run(script, into)).iterdir()
     return found
 
 
@@ -330,7 +339,7 @@ def build_ahead(names: list[str]) -> None:
     builds = {
         "root": lambda: debian_root(suite),
         "package": lambda: package(suite),
-        "guest": guest_package,
+        "guest": lambda: (guest_package(), file_reader_package()),
         "client": lambda: (bare_root(suite), client_package()),
         "previous": lambda: released_package(PREVIOUS_RELEASE, suite),
         "wheel": lambda: (wheel(), locked_wheels(suite, CHECKOUT)),

@@ -39,7 +39,7 @@ def package(directory: Path, version: str, name: str = "novacron") -> Path:
     control = directory / version / "DEBIAN/control"
     control.parent.mkdir(parents=True)
     os.chmod(control.parent, 0o755)
-    architecture = "all" if name == "novacron-test-guest" else "amd64"
+    architecture = "all" if name in ("novacron-file-reader", "novacron-test-guest") else "amd64"
     control.write_text(f"Package: {name}\nVersion: {version}\nArchitecture: {architecture}\n")
     run("dpkg-deb", "--build", directory / version).check_returncode()
     return directory / f"{version}.deb"
@@ -80,7 +80,9 @@ def test_each_suite_offers_its_packages_until_the_index_is_changed(tmp_path: Pat
     assert offered_versions(repository, "trixie") == []
 
 
-@pytest.mark.parametrize("name", ["novacron-client", "novacron-opentofu", "novacron-test-guest"])
+@pytest.mark.parametrize(
+    "name", ["novacron-client", "novacron-file-reader", "novacron-opentofu", "novacron-test-guest"]
+)
 def test_both_suites_offer_a_package_that_serves_both(tmp_path: Path, name: str) -> None:
     repository = tmp_path / "repository"
     run(SCRIPT, KEY, repository, package(tmp_path, "0.2.0+1", name)).check_returncode()

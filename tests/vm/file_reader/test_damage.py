@@ -10,7 +10,7 @@ from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from tests.vm.file_reader.plain_qemu import content_of, running_reader
 from tests.vm.file_reader.written_disks import MIB, written_disks
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)  # the first run writes the disks
 
 
 @pytest.fixture(scope="module")

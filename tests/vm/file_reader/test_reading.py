@@ -10,7 +10,7 @@ from novacron.vm.file_reader.entries import Hole, Kind, Member
 from tests.vm.file_reader.plain_qemu import content_of, running_reader
 from tests.vm.file_reader.written_disks import MIB, TREES, expected_tree, tree_of, written_disks
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)  # the first run writes the disks
 
 EXT4, NTFS, BTRFS, XFS = "mbr.part1", "mbr.part2", "gpt.part2", "my-vg:root-fs"
 

@@ -76,8 +76,6 @@ mkdir ntfs/server
 echo ordinary >ntfs/server/ordinary
 touch ntfs/server/deduplicated
 setfattr -h -n system.ntfs_reparse_data -v 0x130000800400000001020304 ntfs/server/deduplicated
-# Windows leaves this behind at every shutdown with Fast Startup.
-printf 'hibr%04092d' 0 >ntfs/hiberfil.sys
 
 mkdir plain/many plain/victims
 (cd plain/many && seq 100000 | xargs touch)
@@ -90,6 +88,8 @@ mkdir -p "plain/deep/$(seq -s / 260)"
 umount ./*
 
 mount_all
+# Windows leaves this behind at every shutdown with Fast Startup.
+printf 'hibr%04092d' 0 >ntfs/hiberfil.sys
 for volume in ext4 thin xfs btrfs ntfs; do
   echo 'only in the journal' | dd of=$volume/late.txt conv=fsync status=none
 done
