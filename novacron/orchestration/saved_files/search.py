@@ -134,7 +134,7 @@ class OriginSearch:
         copy, site = await sites.administration.held_copy(request)
         if may_forward and copy.holder != self._context.own.id:
             return Elsewhere(copy.holder)
-        holder = sites.copies.holder
+        holder = sites.holder
         stored = holder.stored(copy := await holder.read(copy_key(copy.pairing, copy.vm_id)))
         limit = inf if at is None else at
         if not (early := [one for one in await stored.rounds() if one.received_at <= limit]):

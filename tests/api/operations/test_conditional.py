@@ -57,7 +57,7 @@ _REFUSING = {
         cluster.backup cluster.upload_backup provider.test.begin provider.test.finish directory.test
         login.password login.redirect.begin login.redirect.finish login.device.begin
         login.device.finish transfer.pause transfer.resume transfer.cancel transfer.limit
-        source.scan vm.import.limit
+        source.scan vm.import.limit saved.volumes saved.folder
         ml.train ml.promote ml.rollback""",
     "concerns a node or many resources": """
         node.join node.remove node.cordon node.uncordon node.drain node.undrain node.address.set

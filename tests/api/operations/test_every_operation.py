@@ -39,6 +39,7 @@ from tests.api.nodes import Node, Pair, running
 from tests.api.routes import OPERATIONS
 from tests.api.transfers import SLOW_BPS, request
 from tests.api.vm_layer import MIB, SMALL_VM, Guest, HeldTask, Vm
+from tests.orchestration.saved_files.stand_in import stand_in_readers
 from tests.orchestration.sites.paired import paired_sites
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.waiting import until
@@ -111,7 +112,7 @@ NEED_A_SITE = {
     "site.rounds",
     "site.discard",
 }
-BACKUPS = {name for name in ROWS if name.startswith("backup.")}
+BACKUPS = {name for name in ROWS if name.startswith(("backup.", "saved."))}
 """They run restic, and have a test of their own."""
 
 
@@ -613,6 +614,11 @@ async def test_every_backup_operation_answers_as_declared(
         await call("project.edit", project="default", allows=listing(call, "delete-backups"))
         given = await call("backup.give", target="vault", source=backup["id"], to="default")
         assert given["vms"] == ["web"]
+        await call.task("vm.snapshot", vm="web", name="monday")
+        with stand_in_readers():
+            saved = {"vm": "web", "snapshot": "monday"}
+            assert (await call("saved.volumes", **saved, wait=20))["volumes"]
+            assert (await call("saved.folder", **saved, volume="root"))["entries"]
         await call.task("backup.delete", target="vault", backup=backup["id"])
         await call.task("backup.target.prune", target="vault")
         await call.task("backup.target.unlock", target="vault")

@@ -21,7 +21,7 @@ WITHOUT_A_PLAN = {
         account. alert. certificate. cluster.backup cluster.scrub cluster.test cluster.upload_backup
         environment. grant. group. join_token. login. ml. node.doctor provider. source.add
         source.edit source.scan token. transfer. user. backup.verify backup.target.unlock
-        site.test vm.name.release""",
+        site.test vm.name.release saved.""",
     "removes only data that no VM and no backup uses": "backup.target.prune pool.check",
     "is refused while a VM reads from the source": "source.remove",
     "takes back only what its task has done so far": "task.cancel",

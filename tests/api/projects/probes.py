@@ -185,6 +185,8 @@ PLAIN_TEXTS = {
     *("image.import sha256", "image.upload sha256", "checksum", "file", "kind", "cursor"),
     *("backup.schedule.set at", "time_zone"),
     "rule_id",  # It is derived from a rule, and means something only within its VM.
+    # These are within the disks that the other fields name.
+    *(f"saved.{verb} {field}" for verb in ("folder", "download") for field in ("volume", "path")),
     "backup.attach disk",  # It is one of the backup that `source` names.
     # These belong to the hosts or to the cluster.
     *("pci_devices", "host_address", "bridge", "url", "target", "node"),
@@ -247,6 +249,8 @@ def example(row: Row, own: Holding, url: str) -> Json:
         "to": "a",
         "role": "viewer",
         "drive": "cdrom",
+        "volume": "root",
+        "path": "/etc/motd",
         "port": 22,
         "rule": 1,
         "rule_id": rule_id(FirewallRule(protocol="udp")),  # See Walk.send.
@@ -262,7 +266,11 @@ def example(row: Row, own: Holding, url: str) -> Json:
     fields = row.request_record().model_fields
     found = {name: required[name] for name, info in fields.items() if info.is_required()}
     new_vm = SMALL_VM | {"nics": [{"network": own.word}]}
+    of_backup = {"target": TARGET, "source": own.word}
     return found | {
+        "saved.volumes": of_backup | {"wait": 20},
+        "saved.folder": of_backup,
+        "saved.download": of_backup,
         "vm.create": new_vm,
         "vm.create.plan": new_vm,
         "vm.replace": new_vm,
@@ -299,6 +307,9 @@ def with_value(row: Row, request: Json, path: str, value: str, own: Holding) -> 
     """Return *request* with *value* at *path*, or None if the field's pattern rules that out."""
     needed = _NEEDED_WITH.get(f"{row.name} {path}") or _NEEDED_WITH.get(path)
     request = request | (needed(own) if needed else {})
+    if row.name.startswith("saved.") and path != "source":
+        request = {key: request[key] for key in request.keys() - {"target", "source"}}
+        request |= {"vm": own.word, "snapshot": own.things["disk and snapshot"].name}
     name, _, inner = path.partition(".")
     if inner:
         request[name] = [request[name][0] | {inner: value}]

@@ -63,6 +63,7 @@ from tests.api.routes import PUBLIC
 from tests.api.vm_layer import HeldTask, create_vm
 from tests.api.websocket.test_streams import opened
 from tests.architecture.test_project_declarations import faults
+from tests.orchestration.saved_files.stand_in import stand_in_readers
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.waiting import DEADLINE
 
@@ -509,9 +510,11 @@ def _sample(
 
 
 @pytest.fixture(autouse=True)
-def surroundings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def surroundings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(nodes, "DEADLINE_SECONDS", 1100)  # Thousands of calls use the same nodes.
     isolate_restic(tmp_path, monkeypatch)
+    with stand_in_readers():
+        yield
 
 
 @pytest.fixture

@@ -71,8 +71,9 @@ def test_the_search_finds_the_secrets_of_the_withheld_responses() -> None:
         one.answer: suspects(one.answer_record()) for one in OPERATIONS if one.repeats == "withheld"
     }
     assert found.keys() == SECRET_RESPONSES
-    # That one has the claims of somebody's login.
-    assert [name for name, fields in found.items() if not fields] == ["ProviderTest"]
+    # Those have the claims of somebody's login, and the names of a guest's files.
+    plain = {name for name, fields in found.items() if not fields}
+    assert plain == {"ProviderTest", "SavedFolder", "SavedVolumeList"}
 
 
 def test_every_change_of_a_known_caller_takes_a_key() -> None:

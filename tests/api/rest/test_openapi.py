@@ -23,7 +23,8 @@ from tests.api.calling import base_url
 from tests.api.json_schema import check_response, faults, resolved
 from tests.api.nodes import Node
 from tests.api.routes import OPERATIONS
-from tests.api.vm_layer import create_vm
+from tests.api.vm_layer import create_vm, done
+from tests.orchestration.saved_files.stand_in import stand_in_readers
 
 FILES = [
     row
@@ -283,6 +284,10 @@ async def test_probes_sessions_files_and_errors_are_as_the_served_document_says(
             "vm.import": await client.put("/vms/import?name=db", content=export.content),
             "image.upload": await client.put("/images/upload?name=a&kind=disk", content=bytes(512)),
         }
+        await done(node, await client.post("/vms/web/snapshots", json={"name": "monday"}))
+        with stand_in_readers():
+            query = "vm=web&snapshot=monday&volume=root&path=/etc/motd"
+            files["saved.download"] = await client.get(f"/saved-files/download?{query}")
         assert files.keys() == {row.name for row in FILES}
         for response in (*responses, *files.values()):
             assert response.is_success, (response.url, response.text)

@@ -11,6 +11,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.orchestration.sites.copies.holder import Holder
 from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.protection.administration import Administration
 from novacron.orchestration.sites.protection.confirmations import Confirmations
@@ -38,7 +39,7 @@ class ProtectionServices(FeatureServices):
         storage: StorageServices,
         neighbours: Neighbours,
     ) -> None:
-        self.copies = copies
+        self._copies = copies
         self.rounds = RoundSender(
             host,
             storage.temporary_snapshots,
@@ -56,14 +57,18 @@ class ProtectionServices(FeatureServices):
         self._named_vms = NamedVms(host, context, neighbours)
         self._metrics = SiteMetrics(context, copies.sites, self.report)
 
+    @property
+    def holder(self) -> Holder:
+        return self._copies.holder
+
     async def seed(self, pairing: str, vm: Vm, round_id: str) -> None:
         """Make a stopped VM, which *pairing* now runs from *round_id*, the base of its copy here.
 
         The caller holds the VM. Raises NovaCronError.
         """
-        partner = self.copies.sites.pairing(pairing)
+        partner = self._copies.sites.pairing(pairing)
         # The first round brings the partner's own policy.
-        async with self.copies.copies.seeding(partner, vm, DEFAULT_POLICY) as found:
+        async with self._copies.copies.seeding(partner, vm, DEFAULT_POLICY) as found:
             if found is not None:
                 stored, limit_bytes = found
                 await self.rounds.seed(vm.id, partner.id, stored, round_id, limit_bytes=limit_bytes)

@@ -20,6 +20,7 @@ NOT_CALLED = {
     "alert.receiver.add": "connects to the given host",
     "ml.train": "computes for as long as its traces ask",
     **dict.fromkeys(("vm.start", "vm.restart", "node.doctor", "cluster.test"), _BOOTS),
+    **dict.fromkeys(("saved.volumes", "saved.folder"), _BOOTS),
 }
 """These are only sent without a valid token."""
 
