@@ -8,6 +8,10 @@ The disk's boot sector reads the first MiB and then prints a line. `live_to_full
 time from the request for a live restore until that line, less the same time for a start from a
 local disk, over the time of a whole restore. `live_copy_s` runs until the copy has ended. Both
 restored disks are compared with the original.
+
+`file_read_to_data` is what is read from the target to fetch one small file, over the data in the
+backup. That disk has ext4 with as much data. It needs the file reader and strace; `--runs 0`
+measures nothing else.
 """
 
 from __future__ import annotations
@@ -28,6 +32,7 @@ from bench.lab.netns import Lab, LabError, run
 from bench.nodes.lab_nodes import LabNode, NodeSpec, start_nodes
 from bench.processes import find_program, first_line
 from bench.vm.boot_sector import BOOT_SECTOR, HAS_READ
+from bench.vm.file_read import measure_file_read
 from bench.vm.migration.node_vm import run_task
 from bench.vm.migration.scale import library_blocks, write_sparse_disk
 from novacron.units import GIB, KIB, MIB
@@ -46,6 +51,7 @@ REACHES = {
     "stored_to_changed": 1.2,
     "restore_to_restic": 1.1,
     "live_to_full_restore": 0.25,
+    "file_read_to_data": 0.02,
 }
 
 
@@ -203,9 +209,23 @@ def peak_memory_mib(pid: int) -> float:
     return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / KIB
 
 
+def _run_contest(folder: Path, node: LabNode, args: argparse.Namespace) -> dict[str, float]:
+    contest = _Contest(folder, node, args)
+    before_mib = peak_memory_mib(node.pid)
+    for number in range(args.runs):
+        contest.run_round(number)
+    figures = {name: median(values) for name, values in contest.samples.items()}
+    for name in ("full", "incremental", "restore"):
+        figures[f"{name}_to_restic"] = figures[f"{name}_novacron_s"] / figures[f"{name}_restic_s"]
+    delay_seconds = figures["first_read_live_s"] - figures["first_read_local_s"]
+    figures["live_to_full_restore"] = delay_seconds / figures["restore_novacron_s"]
+    figures["node_growth_mib"] = peak_memory_mib(node.pid) - before_mib
+    return figures
+
+
 def measure(args: argparse.Namespace) -> dict[str, Any]:
-    if min(args.runs, args.disk, args.data) < 1:
-        raise BenchError("--runs, --disk and --data must be at least 1")
+    if args.runs < 0 or min(args.disk, args.data) < 1:
+        raise BenchError("--disk and --data must be at least 1, and --runs at least 0")
     version = first_line([find_program("restic", "restic"), "version"])
     try:
         with (
@@ -213,20 +233,13 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
             Lab() as lab,
             start_nodes(Path(folder), NodeSpec(lab.namespace("a"), "127.0.0.1")) as (node,),
         ):
-            contest = _Contest(Path(folder), node, args)
-            before_mib = peak_memory_mib(node.pid)
-            for number in range(args.runs):
-                contest.run_round(number)
-            growth_mib = peak_memory_mib(node.pid) - before_mib
+            figures = _run_contest(Path(folder), node, args) if args.runs else {}
+            read_bytes = measure_file_read(Path(folder), node, args.disk, args.data)
     except LabError as exc:
         raise BenchError(str(exc)) from exc
-    figures = {name: median(values) for name, values in contest.samples.items()}
-    for name in ("full", "incremental", "restore"):
-        figures[f"{name}_to_restic"] = figures[f"{name}_novacron_s"] / figures[f"{name}_restic_s"]
-    delay_seconds = figures["first_read_live_s"] - figures["first_read_local_s"]
-    figures["live_to_full_restore"] = delay_seconds / figures["restore_novacron_s"]
-    figures["node_growth_mib"] = growth_mib
     return {name: round(one, 3) for name, one in figures.items()} | {
+        "file_read_bytes": read_bytes,
+        "file_read_to_data": round(read_bytes / (args.data * MIB), 4),
         "runs": args.runs,
         "restic": version,
     }
@@ -236,15 +249,17 @@ def as_text(result: dict[str, Any]) -> str:
     lines = [
         f"{name:<22} {result[name]:6.3f} (goal {reach}{'' if result[name] <= reach else ', MISSED'})"
         for name, reach in REACHES.items()
+        if name in result
     ]
-    return "\n".join(
-        [*lines, f"the node's peak memory grew by {result['node_growth_mib']:.0f} MiB"]
-    )
+    if result["runs"]:
+        lines.append(f"the node's peak memory grew by {result['node_growth_mib']:.0f} MiB")
+    return "\n".join(lines)
 
 
 def plot(result: dict[str, Any], path: Path) -> None:
     from bench.plotting import save, subplots
 
     figure, axis = subplots(1, 1, width=7.0, height=2.6)
-    axis.barh(list(REACHES), [result[name] for name in REACHES], height=0.6)
+    names = [name for name in REACHES if name in result]
+    axis.barh(names, [result[name] for name in names], height=0.6)
     save(figure, path, result["environment"])
