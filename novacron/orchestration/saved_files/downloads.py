@@ -6,10 +6,11 @@ through a link. So nothing in an archive leaves the one folder at its top.
 
 from __future__ import annotations
 
+import contextlib
 import tempfile
 import zlib
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -34,8 +35,8 @@ _TABLE_ROW_BYTES: Final = 150
 _ZEROS: Final = bytes(CHUNK_BYTES)
 
 Send = Callable[[bytes], Awaitable[None]]
-DataRanges = Callable[[FilePath], Awaitable[Iterable[Range]]]
-"""Returns where the member at a path has data."""
+Reopen = Callable[[FilePath], contextlib.AbstractAsyncContextManager[AsyncIterator[Piece]]]
+"""Downloads the member at a path once more."""
 
 
 class Output:
@@ -77,22 +78,33 @@ def _filled(piece: bytes | Hole) -> Iterator[bytes]:
         yield _ZEROS[: piece.size_bytes - start]
 
 
-async def _content(entry: Entry, pieces: AsyncIterator[Piece]) -> AsyncIterator[bytes | Hole]:
-    """Yield the pieces of the file whose member has just come."""
-    missing = entry.size_bytes
-    while missing:
-        piece = await anext(pieces)
+class _Content(AsyncIterator[bytes | Hole]):
+    """The pieces of the file whose member has just come."""
+
+    def __init__(self, entry: Entry, pieces: AsyncIterator[Piece]) -> None:
+        self._missing_bytes, self._pieces = entry.size_bytes, pieces
+
+    async def __anext__(self) -> bytes | Hole:
+        if not self._missing_bytes:
+            raise StopAsyncIteration
+        piece = await anext(self._pieces)
         assert not isinstance(piece, Member)
-        missing -= len(piece) if isinstance(piece, bytes) else piece.size_bytes
-        yield piece
+        self._missing_bytes -= len(piece) if isinstance(piece, bytes) else piece.size_bytes
+        return piece
 
 
-async def _members(top: Entry, pieces: AsyncIterator[Piece]) -> AsyncIterator[Member]:
-    """Yield each member, also *top*. Content that the caller does not take is skipped."""
-    yield Member((), top)
-    async for piece in pieces:
-        if isinstance(piece, Member):
-            yield piece
+class _Members(AsyncIterator[Member]):
+    """Each member, beginning with *top*. Content that the caller does not take is skipped."""
+
+    def __init__(self, top: Entry, pieces: AsyncIterator[Piece]) -> None:
+        self._first: Piece = Member((), top)
+        self._pieces = pieces
+
+    async def __anext__(self) -> Member:
+        piece, self._first = self._first, b""
+        while not isinstance(piece, Member):
+            piece = await anext(self._pieces)
+        return piece
 
 
 def top_name(top: Entry) -> bytes:
@@ -107,11 +119,11 @@ async def write_file(pieces: AsyncIterator[Piece], output: Output) -> None:
 
 
 async def write_tar(
-    top: Entry, pieces: AsyncIterator[Piece], output: Output, data_ranges: DataRanges
+    top: Entry, pieces: AsyncIterator[Piece], output: Output, reopen: Reopen
 ) -> None:
     first_names: dict[int, bytes] = {}
     table_bytes = 0
-    async for member in _members(top, pieces):
+    async for member in _Members(top, pieces):
         entry, path = member.entry, (top_name(top), *member.path)
         name = b"/".join(path)
         if entry.kind is Kind.FOLDER:
@@ -128,15 +140,28 @@ async def write_tar(
                 table_bytes += len(name) + _TABLE_ROW_BYTES
             whole = [(0, entry.size_bytes)]
             ranges = whole
-            if entry.has_holes:
-                ranges = tar_format.whole_blocks(await data_ranges(member.path), entry.size_bytes)
+            if entry.has_holes:  # Their map precedes the data, so that is read twice.
+                async with reopen(member.path) as again:
+                    ranges = await _data_ranges(again, entry.size_bytes)
             if ranges == whole:
                 await output.write(tar_format.header(name, tar_format.FILE, entry))
             else:
                 await output.write(tar_format.sparse_header(name, entry, ranges))
-            await _write_ranges(path, _content(entry, pieces), ranges, output)
+            await _write_ranges(path, _Content(entry, pieces), ranges, output)
             await output.write(tar_format.padding(output.position))
     await output.write(tar_format.END)
+
+
+async def _data_ranges(pieces: AsyncIterator[Piece], size_bytes: int) -> list[Range]:
+    ranges: list[Range] = []
+    at = 0
+    async for piece in pieces:
+        if isinstance(piece, bytes):
+            tar_format.add_range(ranges, at, len(piece), size_bytes)
+            at += len(piece)
+        elif isinstance(piece, Hole):
+            at += piece.size_bytes
+    return ranges
 
 
 async def _write_ranges(
@@ -161,7 +186,7 @@ async def _write_ranges(
             elif isinstance(part, bytes) and part.count(0) != len(part):
                 raise VmConflictError(
                     f"cannot read {names.format_path(path)[1:]}",
-                    why="it has data where the file system has reported a hole",
+                    why="it has data where there was a hole a moment ago",
                     remedy="download that file by itself",
                 )
             at = until
@@ -186,20 +211,21 @@ async def write_zip(top: Entry, pieces: AsyncIterator[Piece], output: Output, sp
             await spooled.write(data)
 
         directory, count = Output(append), 0
-        async for member in _members(top, pieces):
+        async for member in _Members(top, pieces):
             entry, path = member.entry, (top_name(top), *member.path)
             name = "/".join(map(names.portable, path)).encode()
             if why := _why_not_in_zip(entry, name):
                 output.leave_out(path, why)
                 continue
-            await _add_to_zip(name, entry, _content(entry, pieces), output, directory)
+            await _add_to_zip(name, entry, _Content(entry, pieces), output, directory)
             count += 1
         if lines := output.left_out():
             # A browser shows nothing of a download but the file.
             text = "".join(f"{line}\r\n" for line in lines).encode()
             name = f"{names.portable(top_name(top))}.left-out.txt".encode()
             note = Entry(name, Kind.FILE, len(text), 0o644, 0, 0, int(clock.wall()))
-            await _add_to_zip(name, note, _only(text), output, directory)
+            async with contextlib.aclosing(_only(text)) as content:
+                await _add_to_zip(name, note, content, output, directory)
             count += 1
         await directory.flush()
         offset = output.position
@@ -217,7 +243,7 @@ def _why_not_in_zip(entry: Entry, name: bytes) -> str:
     return "it is a device, a FIFO or a socket" if entry.kind is Kind.SPECIAL else entry.problem
 
 
-async def _only(data: bytes) -> AsyncIterator[bytes | Hole]:
+async def _only(data: bytes) -> AsyncGenerator[bytes | Hole, None]:
     yield data
 
 

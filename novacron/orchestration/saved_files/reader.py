@@ -254,7 +254,7 @@ class Reader:
                 elif format == "tar":
                     await begin(f"{name}.tar", None)
                     await downloads.write_tar(
-                        top, pieces, output, lambda below: client.data_ranges(volume, path + below)
+                        top, pieces, output, lambda below: client.download(volume, path + below)
                     )
                 else:
                     await begin(f"{name}.zip", None)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from novacron.vm.file_reader.entries import Entry
@@ -57,18 +57,15 @@ def header(name: bytes, kind: bytes, entry: Entry, target: bytes = b"") -> bytes
     return _extended(entry, records) + block if records else block
 
 
-def whole_blocks(ranges: Iterable[Range], size_bytes: int) -> list[Range]:
-    """Return ascending ranges that cover *ranges* within a file, as GNU tar needs them."""
-    found: list[Range] = []
-    for offset, length in sorted(ranges):
-        start = offset - offset % BLOCK_BYTES
-        end = min(offset + length + -(offset + length) % BLOCK_BYTES, size_bytes)
-        if start >= end:
-            continue
-        if found and (start <= sum(found[-1]) or len(found) == MAX_RANGES):
-            end, start = max(end, sum(found[-1])), found.pop()[0]
-        found.append((start, end - start))
-    return found
+def add_range(ranges: list[Range], offset: int, length: int, size_bytes: int) -> None:
+    """Extend *ranges* over a later part of a file, in the whole blocks that GNU tar needs."""
+    start = offset - offset % BLOCK_BYTES
+    end = min(offset + length + -(offset + length) % BLOCK_BYTES, size_bytes)
+    if start >= end:
+        return
+    if ranges and (start <= sum(ranges[-1]) or len(ranges) == MAX_RANGES):
+        start = ranges.pop()[0]
+    ranges.append((start, end - start))
 
 
 def sparse_header(name: bytes, entry: Entry, ranges: Sequence[Range]) -> bytes:

@@ -54,6 +54,10 @@ class Entry:
     target: bytes = b""
     """Where a link points. It is the guest's text, and may point anywhere."""
     problem: str = ""
+    has_holes: bool = False
+    """Whether a file takes less space than its size. It is only a hint."""
+    link_id: int = 0
+    """The same for the hard links of one file in a volume; 0 if it has a single name."""
 
 
 @dataclass(frozen=True, slots=True)

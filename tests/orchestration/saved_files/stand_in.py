@@ -36,23 +36,11 @@ class Node:
             raise VmNotFoundError("there is no such file", missing="file")
         return self.children[path[0]].below(path[1:])
 
-    async def walk(self, path=()):
-        for piece in self.pieces:
-            if callable(piece):
-                await piece()
-            else:
-                yield piece
+    def walk(self, path=()):
+        yield from self.pieces
         for name, child in sorted((self.children or {}).items()):
             yield Member((*path, name), child.named(name))
-            async for piece in child.walk((*path, name)):
-                yield piece
-
-    async def data_ranges(self, path):
-        ranges, at = [], 0
-        for piece in self.below(path).pieces:
-            ranges += [(at, len(piece))] if isinstance(piece, bytes) else []
-            at += length(piece)
-        return ranges
+            yield from child.walk((*path, name))
 
 
 def length(piece):
@@ -71,7 +59,7 @@ def link(target):
     return Node(Kind.LINK, target=target)
 
 
-class _Download:
+class Download:
     def __init__(self, node, name):
         self.entry, self._pieces = node.named(name), node.walk()
 
@@ -79,7 +67,11 @@ class _Download:
         return self
 
     async def __anext__(self):
-        return await anext(self._pieces)
+        for piece in self._pieces:
+            if not callable(piece):
+                return piece
+            await piece()
+        raise StopAsyncIteration
 
 
 class _Client:
@@ -98,11 +90,8 @@ class _Client:
         return Page(entries, len(children), entries[-1].name if later[limit:] else None)
 
     @contextlib.asynccontextmanager
-    async def download(self, volume, path, *, keep_unreadable):
-        yield _Download(self._world.tree.below(path), path[-1] if path else b"")
-
-    async def data_ranges(self, volume, path):
-        return await self._world.tree.data_ranges(path)
+    async def download(self, volume, path, *, keep_unreadable=False):
+        yield Download(self._world.tree.below(path), path[-1] if path else b"")
 
 
 @contextlib.contextmanager

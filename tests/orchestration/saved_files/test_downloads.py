@@ -1,5 +1,6 @@
 """Archives, as GNU tar, unzip and Python read them."""
 
+import contextlib
 import io
 import os
 import random
@@ -14,7 +15,7 @@ import trio
 from novacron.orchestration.saved_files import downloads, tar_format, zip_format
 from novacron.vm.errors import VmCapacityError, VmConflictError
 from novacron.vm.file_reader.entries import Hole, Kind
-from tests.orchestration.saved_files.stand_in import MODIFIED, Node, file, folder, link
+from tests.orchestration.saved_files.stand_in import MODIFIED, Download, Node, file, folder, link
 
 MIB = 2**20
 NOISE = random.Random(1).randbytes(MIB + 7)
@@ -34,17 +35,21 @@ TREE = folder(
 SPARSE = bytes(4 * MIB) + b"x" * 4096 + bytes(MIB + 100) + b"end" + bytes(MIB)
 
 
-async def archive(format, tree, spool=None, data_ranges=None):
+async def archive(format, tree, spool=None, at_first=None):
     chunks = []
 
     async def send(data):
         chunks.append(data)
 
-    output, top = downloads.Output(send), tree.named(b"top")
+    def reopen(path):
+        return contextlib.nullcontext(Download((at_first or tree).below(path), b""))
+
+    output, pieces = downloads.Output(send), Download(tree, b"top")
+    top = pieces.entry
     if format == "tar":
-        await downloads.write_tar(top, tree.walk(), output, data_ranges or tree.data_ranges)
+        await downloads.write_tar(top, pieces, output, reopen)
     else:
-        await downloads.write_zip(top, tree.walk(), output, spool)
+        await downloads.write_zip(top, pieces, output, spool)
     await output.flush()
     return b"".join(chunks), output.left_out()
 
@@ -91,11 +96,8 @@ async def test_holes_beyond_the_limit_are_stored_as_zeros(monkeypatch):
 
 
 async def test_data_in_a_reported_hole_is_not_dropped_in_silence():
-    async def only_the_start(path):
-        return [(0, 512)]
-
-    with pytest.raises(VmConflictError, match="has reported a hole"):
-        await archive("tar", file(b"a" * 512, Hole(512), b"b"), data_ranges=only_the_start)
+    with pytest.raises(VmConflictError, match="where there was a hole"):
+        await archive("tar", file(b"a", Hole(1023), b"b"), at_first=file(b"a", Hole(1024)))
 
 
 @pytest.mark.parametrize("large_bytes", [zip_format.LARGE_BYTES, 100])

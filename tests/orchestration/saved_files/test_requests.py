@@ -2,6 +2,7 @@
 
 import io
 import json
+import random
 import tarfile
 
 import httpx
@@ -100,9 +101,9 @@ async def test_any_node_lists_and_sends_the_files_of_a_backup(readers, pair, tmp
         refused = await a.delete(f"/backup-targets/vault/backups/{id}")
         task = await ended(pair.a, refused.json()["task"]) if refused.is_success else refused.json()
         assert "is open for reading single files" in json.dumps(task)
-    for one in (pair.a, pair.b):
+    for one, subject in ((pair.a, {"backup": id}), (pair.b, {"name": "web"})):
         audited = [record["details"] for record in on_record(one, "vm.files")]
-        assert any((facts.get("name"), facts.get("path")) == ("web", name) for facts in audited)
+        assert any(facts.items() >= (subject | {"path": name}).items() for facts in audited)
 
 
 async def test_a_node_without_the_package_asks_another_or_names_it(
@@ -181,7 +182,7 @@ async def test_a_file_that_fails_after_its_last_byte_does_not_look_whole(readers
 
 async def test_a_snapshot_is_served_until_it_is_deleted(readers, node):
     readers.tree = folder({b"endless": file(bytes(2**20), trio.sleep_forever, b"never")})
-    await create_vm_with_data(node, data := b"saved" * 1024)
+    await create_vm_with_data(node, data := random.Random(1).randbytes(8192))
     await snapshot(node)
     async with node.client() as client:
         await opened(client, MONDAY)
@@ -200,7 +201,7 @@ async def test_a_snapshot_is_served_until_it_is_deleted(readers, node):
 async def test_a_round_of_another_sites_copy_is_served_until_it_is_discarded(readers, tmp_path):
     async with paired_sites(tmp_path) as ([main], [dr]):
         main, dr = Node(main.real), Node(dr.real)
-        await create_vm_with_data(main, data := b"saved" * 1024)
+        await create_vm_with_data(main, data := random.Random(1).randbytes(8192))
         await call(main, "POST", "/site-protections", {"site": "dr", "vms": ["web"]})
         cluster = dr.real[Orchestration].context.cluster
         await until(lambda: any(one.rounds for one in cluster.view(COPIES).values()), every=0.05)
@@ -252,7 +253,7 @@ async def test_members_cannot_take_the_last_reader(readers, node):
 
         async def start(client, name, vm="web"):
             response = await client.post(VOLUMES, json={"vm": vm, "snapshot": name})
-            return response.json().get("state") or (response.status_code, response.json()["why"])
+            return response.json().get("state") or (response.status_code, response.json()["detail"])
 
         assert [await start(shop, name) for name in "xy"] == ["starting"] * 2
         status, why = await start(shop, "z")
