@@ -573,6 +573,11 @@ type MissingNode struct {
 	Why    string `json:"why"`
 }
 
+type Namesake struct {
+	Name     string `json:"name"`
+	Disabled bool   `json:"disabled"`
+}
+
 type NetworkList struct {
 	Networks   []GuestNetwork `json:"networks"`
 	NextCursor *string        `json:"next_cursor,omitzero"`
@@ -1409,6 +1414,8 @@ type UserView struct {
 	LastLoginAt          *float64      `json:"last_login_at"`
 	HasTemporaryPassword *bool         `json:"has_temporary_password,omitzero"`
 	CreatedTokens        *UserTokens   `json:"created_tokens,omitzero"`
+	Namesakes            []Namesake    `json:"namesakes,omitzero"`
+	DirectoryState       *string       `json:"directory_state,omitzero"`
 }
 
 type VerificationResult struct {
