@@ -11,9 +11,8 @@ import tempfile
 import zlib
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 import trio
 
@@ -198,7 +197,7 @@ async def write_zip(top: Entry, pieces: AsyncIterator[Piece], output: Output, sp
 
     *spool* is a directory for a temporary file.
     """
-    file = await trio.to_thread.run_sync(partial(tempfile.TemporaryFile, dir=spool))
+    file = await trio.to_thread.run_sync(_temporary_file, spool)
     async with trio.wrap_file(file) as spooled:
 
         async def append(data: bytes) -> None:
@@ -233,6 +232,10 @@ async def write_zip(top: Entry, pieces: AsyncIterator[Piece], output: Output, sp
         while data := await spooled.read(CHUNK_BYTES):
             await output.write(data)
     await output.write(zip_format.end(count, offset, directory.position))
+
+
+def _temporary_file(directory: Path) -> BinaryIO:
+    return tempfile.TemporaryFile(dir=directory)
 
 
 def _why_not_in_zip(entry: Entry, name: bytes) -> str:
