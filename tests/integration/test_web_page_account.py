@@ -11,6 +11,7 @@ import pytest
 
 from bench.browser import Browser
 from tests.api.logins.people import PASSWORD, totp
+from tests.directories.slapd import Slapd
 from tests.integration.qr_codes import scan_screen
 from tests.integration.test_web_page import browser as browser
 from tests.integration.test_web_page import log_in, look, submit, visit
@@ -189,6 +190,41 @@ def show_a_user_of_the_provider(node: LocalNode, browser: Browser) -> None:
     browser.wait_for_text("Provider https://id.example.org", "main")
     assert "Change password" not in browser.text("main")
     look(browser, "account-provider")
+
+
+@pytest.mark.slow
+def test_a_person_of_the_directory_logs_in_and_is_listed(
+    node: LocalNode, browser: Browser, tmp_path: Path
+) -> None:
+    with Slapd.running(tmp_path / "slapd") as directory:
+        directory.add_group("Admins")
+        for name in "ada", "bob":
+            directory.add_user(name, PASSWORD, groups=["Admins"])
+        node.run(
+            *("directory", "set", directory.starttls_url, "--bind-user", directory.bind_user),
+            *("--password-file", str(directory.password_file), "--recheck", "5s"),
+            *("--directory-ca", str(directory.ca_file)),
+        )
+        node.run("group", "map", "Admins", "--role", "admin")
+        post(node, "/login/password", user="bob", password=PASSWORD)
+        browser.open(f"http://127.0.0.1:{node.ports['api']}/")
+        browser.wait_for_text("Your name in corp.test", "form")
+        browser.fill("User", "CORP\\Ada")
+        browser.fill("Password", PASSWORD)
+        browser.press("Enter")
+        browser.wait_for_text("Logged in as ada", "nav")
+        visit(browser, "Account")
+        browser.wait_for_text("your password in the directory", "main")
+        assert "Change password" not in browser.text("main")
+        directory.disable("bob")
+        visit(browser, "Users")
+        browser.wait_for_text("In the directory: disabled", "tbody")
+        look(browser, "users-directory")
+        browser.click("Reset")
+        finish(browser, "Reset", {"Second factor": "none"})
+        directory.stop()
+        findings = {one["check"]: one for one in post(node, "/node/doctor")["findings"]}
+        assert findings["directory"]["code"] == "directory.unusable"
 
 
 def ask_the_last_administrator(node: LocalNode, browser: Browser) -> None:

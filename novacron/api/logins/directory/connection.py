@@ -152,7 +152,8 @@ class Connection:
 
     async def _exchange(self, last: type[_Response]) -> tuple[list[Entry], _Response]:
         """Send the pending request, and collect the entries up to its result. Referrals are skipped."""
-        entries, received = [], 0
+        entries: list[Entry] = []
+        received = 0
         with _explained(self.server, REQUEST_SECONDS):
             await self._stream.send_all(self._client.data_to_send())
             while data := await self._stream.receive_some(65536):
@@ -166,7 +167,7 @@ class Connection:
                         entries.append(Entry(message.object_name, found))
         raise self.error("it closed the connection", _CHECK_SCHEME)
 
-    def _parse(self, data: bytes) -> list[ldap.LDAPMessage]:
+    def _parse(self, data: bytes | bytearray) -> list[ldap.LDAPMessage]:
         try:
             return self._client.receive(data)
         except Exception as exc:  # The parser lets several kinds through for damaged input.

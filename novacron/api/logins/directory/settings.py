@@ -100,7 +100,11 @@ class DirectoryAdministration:
         problems = await servers.probe()
         result: responses.DirectoryTest = {
             "servers": [
-                {"url": url, "problem": one and one.why, "remedy": one and one.remedy}
+                {
+                    "url": url,
+                    "problem": one.why if one else None,
+                    "remedy": one.remedy if one else None,
+                }
                 for url, one in problems.items()
             ],
             "kind": None,

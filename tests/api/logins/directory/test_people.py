@@ -11,19 +11,25 @@ import pytest
 import trio
 
 from novacron.api import Api, directory_timer
+from novacron.api.logins import relay
 from novacron.api.logins.directory import connection
 from novacron.api.logins.records import USERS, User
 from novacron.api.operations.directory import directory_checks
 from novacron.api.operations.operation import Services
+from novacron.api.websocket import streams
 from tests.api.calling import on_record
 from tests.api.conftest import PEER_SECONDS
 from tests.api.logins.people import PASSWORD as LOCAL_PASSWORD
 from tests.api.logins.people import SEED, Visitor, admin_of, services_of, totp
+from tests.api.logins.test_local import closing_message
 from tests.api.nodes import Node, Pair
 from tests.api.routes import OPERATIONS
+from tests.api.vm_layer import Guest, create_vm
+from tests.api.websocket.test_streams import opened
 from tests.directories.samba import Samba
 from tests.directories.server import PASSWORD, Directory
 from tests.directories.slapd import Slapd
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 _ADDRESSES = (f"198.51.100.{number}" for number in itertools.cycle(range(1, 255)))
@@ -139,6 +145,18 @@ async def test_a_person_is_one_user_with_nested_and_primary_groups(
     user = as_declared("user.read", await admin.ok("GET /users/ada"))
     assert (user["source"], user["subject"]) == ("directory", tried["person"]["id"])
 
+    # A server that hangs delays no local user, although both come from one address by one voter.
+    await admin.ok("POST /users", name="root", role="admin", password=LOCAL_PASSWORD)
+    hanging, lanes = stranger(pair.b), services_of(pair.b).relay._kinds
+    with server.silent():
+        async with trio.open_nursery() as nursery:
+            for _ in range(2 * relay.PER_CALLER[0]):
+                nursery.start_soon(hanging.refusal, "ada", PASSWORD)
+            await until(lambda: lanes._entered.total() == relay.PER_CALLER[0])
+            await hanging.log_in("root", LOCAL_PASSWORD)
+            assert lanes._entered.total() == relay.PER_CALLER[0]
+            nursery.cancel_scope.cancel()
+
     # A voter of an earlier release does not know the call, and so does not call the password wrong.
     monkeypatch.setattr("novacron.api.relayed.FOR_DIRECTORY", "unknown:")
     refused = await at_b.send("POST /login/password", {"user": "ada", "password": PASSWORD})
@@ -219,8 +237,10 @@ async def test_the_second_factor_and_the_throttle_hold_for_every_spelling(
 
 
 async def test_access_ends_and_changes_as_the_directory_says(
-    node: Node, server: Directory, monkeypatch: pytest.MonkeyPatch
+    node: Node, server: Directory, guest: Guest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(streams, "TOKEN_RECHECK_SECONDS", 0.02)
+    await create_vm(node)
     admin, names = await set_up(node, server), ("disabled", "expired", "removed", "left", "stays")
     server.add_group("Admins")
     await admin.ok("POST /groups/map", group="Admins", role="admin")
@@ -236,7 +256,10 @@ async def test_access_ends_and_changes_as_the_directory_says(
     server.remove("removed")
     server.remove_member("Platform", "left")
     server.add_member("Admins", "stays")
-    await recheck(node)
+    bearer = {"authorization": f"Bearer {held['disabled'][0].token}"}
+    async with opened(node, "/vms/web/console", None, **bearer) as console:
+        await recheck(node)
+        assert "authentication failed" in await closing_message(console)
     for name in names[:4]:
         assert await are_in(*held[name]) == [False, False], name
         assert await Visitor(node).refusal(name, PASSWORD) in ("login.refused", "login.no_access")

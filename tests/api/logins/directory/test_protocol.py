@@ -89,3 +89,11 @@ async def test_a_damaged_response_is_a_fault_of_that_server(
         for _ in range(30):
             mock.garbage = b"\x30\x0c\x02\x01\x01\x61" + chance.randbytes(8)
             assert await problem_with(mock)
+
+
+async def test_a_connection_outlasts_message_numbers_of_one_byte(tmp_path: Path) -> None:
+    async with mock_directory(tmp_path) as mock:
+        servers = Servers(Directory(**mock.request()), "x")
+        async with servers.answering(lambda reader: reader.find("ada")) as (reader, found):
+            for _ in range(300):
+                assert await reader.find("ada") == found
