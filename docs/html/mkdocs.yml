@@ -70,6 +70,7 @@ nav:
       - guide/backups.md
       - guide/backup-schedules.md
       - guide/restoring.md
+      - guide/backup-files.md
       - guide/live-restore.md
   - Maintain hosts:
       - guide/monitoring.md

@@ -297,6 +297,13 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
             "novacron backup create db",
         ]
     },
+    "backup-files.md": {
+        "Find a file": [
+            "novacron vm exec web -- sh -c 'mkdir -p /mnt/etc/nginx/sites && cd /mnt/etc/nginx"
+            " && echo worker_processes auto\\; >nginx.conf && echo listen 80\\; >sites/shop'",
+            "novacron backup create web",
+        ]
+    },
     "apply.md": {
         "Apply it": [_delete_vms, "novacron backup schedule nightly --delete"],
         "Change a VM": [_edit("site.yaml", r"memory: 2G\n +tags: .*", "memory: 3G")],

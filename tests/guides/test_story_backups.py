@@ -14,6 +14,7 @@ STORY = Story(
         "backups.md",
         "backup-schedules.md",
         "restoring.md",
+        "backup-files.md",
         "live-restore.md",
         "apply.md",
         "dry-runs.md",

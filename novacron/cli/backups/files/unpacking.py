@@ -129,7 +129,7 @@ class Unpacker:
             os.mkdir(name, 0o700, dir_fd=folder)
         elif header.issym() and header.linkname and "\0" not in header.linkname:
             os.symlink(header.linkname, name, dir_fd=folder)
-            with suppress(OSError, NotImplementedError):
+            with suppress(OSError):
                 times = (member.modified_ns, member.modified_ns)
                 os.utime(name, ns=times, dir_fd=folder, follow_symlinks=False)
         elif header.islnk():
