@@ -177,7 +177,8 @@ def _find_entry(
     disks: SavedDisks, folder: Place, typed: str
 ) -> tuple[responses.SavedFile | None, str]:
     """Return the entry that *typed* means, or else the name of one in another letter case."""
-    spelled, similar = None, []
+    spelled = None
+    similar: list[responses.SavedFile] = []
     for entry in disks.entries(folder.volume["name"], folder.names):
         name = from_api(entry["name"])
         if not is_plain_name(name):

@@ -115,5 +115,5 @@ def _member(header: tarfile.TarInfo, file: _ForwardFile) -> Member:
 
     # A float would round the nanoseconds.
     seconds = Decimal(header.pax_headers.get("mtime", header.mtime))
-    modified_ns = int(max(-_MAX_TIME_SECONDS, min(seconds, _MAX_TIME_SECONDS)) * 10**9)
+    modified_ns = int(seconds.min(_MAX_TIME_SECONDS).max(-_MAX_TIME_SECONDS) * 10**9)
     return Member(header, size_bytes, modified_ns, data())

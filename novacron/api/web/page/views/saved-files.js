@@ -162,7 +162,7 @@ class FilesView {
       const names = typedNames(event.target.elements.path.value, isOfWindows(volumes.find((one) => one.name === this.volume)));
       location.hash = link("", ...this.base, this.volume, ...names).hash;
     };
-    const input = h("input", { name: "path", "aria-label": "Path in this volume", placeholder: "Path of a folder or file in this volume", required: true, spellcheck: "false" });
+    const input = h("input", { name: "path", "aria-label": "Path in this volume", placeholder: "Path of a folder or file", required: true, spellcheck: "false" });
     return h("form", { class: "row", onsubmit: go }, input, h("button", {}, "Go"));
   }
 
