@@ -81,7 +81,10 @@ class Node:
                 "name": node_names.escape(name.encode(errors="surrogateescape")),
                 "kind": {dict: "folder", bytes: "file", str: "link"}[type(content)],
                 "link_target": content if isinstance(content, str) else None,
-                "size_bytes": 0, "modified_at": 2e11, "mode": 0o644, "problem": None,
+                "size_bytes": 0,
+                "modified_at": 2e11,
+                "mode": 0o644,
+                "problem": None,
             }
             for name, content in [*found.items()][start:end]
         ]
