@@ -231,6 +231,14 @@ def ask_the_last_administrator(node: LocalNode, browser: Browser) -> None:
     post(node, "/users", name="ada", password=PASSWORD, role="admin")
     enter_password(browser, "ada", PASSWORD)
     visit(browser, "Users")
+    twin = {"name": "ada-5f0c21ab", "disabled": False}
+    browser.evaluate("void (window.realFetch = fetch)")
+    browser.mock_response("/users/ada", node.ask("users/ada") | {"namesakes": [twin]})
+    browser.click("Edit")
+    submit(browser, "Save")
+    browser.wait_for_text("ada-5f0c21ab may be the same person, and still has access")
+    browser.click("Close")
+    browser.evaluate("void (fetch = realFetch)")
     for opener, verb, fields in (
         ("Remove", "Remove", {}),
         ("Edit", "Save", {"Disabled": True}),
