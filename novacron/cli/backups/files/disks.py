@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -10,7 +11,8 @@ from urllib.parse import urlencode
 from novacron.cli.backups.commands import with_whole_listing
 from novacron.cli.backups.files.names import api_path
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, NodeClient
-from novacron.cli.client_errors import NodeRefusedError, ResourceMissingError
+from novacron.cli.client_errors import NodeBusyError, NodeRefusedError, ResourceMissingError
+from novacron.cli.follower import POLL_INTERVAL_SECONDS
 from novacron.cli.output.progress_bar import ProgressDisplay
 
 if TYPE_CHECKING:
@@ -60,10 +62,18 @@ class SavedDisks:
         request = self._fields(
             volume=volume, path=api_path(names), cursor=cursor, limit=limit, wait=_RESTART_SECONDS
         )
-        page: responses.SavedFolder = self.client.post(
-            "saved-files/folder", request, timeout_seconds=_RESTART_SECONDS + WRITE_TIMEOUT_SECONDS
-        )
-        return page
+        timeout_seconds = _RESTART_SECONDS + WRITE_TIMEOUT_SECONDS
+        while True:
+            try:
+                page: responses.SavedFolder = self.client.post(
+                    "saved-files/folder", request, timeout_seconds=timeout_seconds
+                )
+            except NodeBusyError as error:
+                if error.key != "api.rate_limit":
+                    raise
+                time.sleep(POLL_INTERVAL_SECONDS)  # A large folder takes hundreds of requests.
+            else:
+                return page
 
     def entries(self, volume: str, names: Sequence[str]) -> Iterator[responses.SavedFile]:
         """Yield all entries of a folder, fetching one page at a time."""

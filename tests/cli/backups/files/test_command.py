@@ -203,6 +203,14 @@ def test_a_listing_has_every_page_and_no_control_character(node, capsys):
     assert capsys.readouterr().out.endswith("  \\x1b]0;x\\x07\\xe2\\x80\\xae\\xff\n")
 
 
+def test_a_listing_waits_out_the_rate_limit(node, capsys, monkeypatch):
+    limited = NodeClient.error_from_problem(Mock(), "list", 429, {"key": "api.rate_limit"})
+    last_page = node._page({"volume": "vg0:root", "path": "/many", "cursor": 2499, "limit": 1})
+    monkeypatch.setattr(node, "_page", Mock(side_effect=[last_page, limited, last_page]))
+    files("vg0:root:/many")
+    assert capsys.readouterr().out.endswith("  2499\n")
+
+
 def test_a_file_is_overwritten_only_when_asked_and_a_folder_never(node, tmp_path):
     (tmp_path / "hosts").write_text("mine")
     (tmp_path / "etc").mkdir()
