@@ -114,7 +114,7 @@ test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs, NFS and 
 	@tests/install-packages mmdebstrap:mmdebstrap mkfs.xfs:xfsprogs
 	@$(BIN)/python -m pytest -v tests/guest/large_sectors.py tests/guest/disk_pauses.py $(ARGS) || [ $$? = 5 ]
 	@$(BIN)/python -m pytest -v tests/guest/disk_pauses_kvm.py $(ARGS) || [ $$? = 5 ]
-	@$(BIN)/python -m pytest -v tests/guest/secure_boot.py tests/guest/tpm_shared_pools.py $(ARGS) || [ $$? = 5 ]
+	@$(BIN)/python -m pytest -v tests/guest/secure_boot.py tests/guest/tpm_shared_pools.py tests/guest/reader_layouts.py $(ARGS) || [ $$? = 5 ]
 	@$(BIN)/python -m pytest -v tests/guest/every_hardware.py tests/guest/memtest_migrations.py $(ARGS) || [ $$? = 5 ]
 	@tests/lab/prepare
 	@$(BIN)/python -m pytest -v tests/guest/emulated_devices.py tests/guest/generation_id.py tests/guest/reader_large_files.py $(ARGS) || [ $$? = 5 ]

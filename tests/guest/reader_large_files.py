@@ -9,7 +9,6 @@ import pytest
 from tests.vm.file_reader.plain_qemu import running_reader
 from tests.vm.file_reader.written_disks import TREES, expected_tree, tree_of, written_disks
 
-
 pytestmark = pytest.mark.timeout(5400)
 
 

@@ -21,6 +21,7 @@ from tests.vm.file_reader.written_disks import QEMU
 class RunningReader:
     client: FileReader
     qemu: subprocess.Popen
+    stream: trio.SocketStream
 
     def bytes_read(self) -> int:
         """Return how much the guest has read from all its disks."""
@@ -53,7 +54,7 @@ def running_reader(disks, folder):
         qemu.stdin.flush()
         stream = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
         try:
-            yield RunningReader(FileReader(stream, list(disks)), qemu)
+            yield RunningReader(FileReader(stream, list(disks)), qemu, stream)
         finally:
             qemu.kill()
 

@@ -51,8 +51,7 @@ async def test_a_small_file_costs_few_reads_of_the_disks(reader, volume):
     await reader.client.volumes()
     before = reader.bytes_read()
     assert await content_of(reader.client, volume, b"tree", b"hello.txt") == b"Hello\n"
-    print(volume, before, reader.bytes_read() - before)
-    assert reader.bytes_read() - before < 8 * MIB
+    assert reader.bytes_read() - before < 2 * MIB
 
 
 @pytest.mark.parametrize("volume", TREES)
@@ -77,7 +76,9 @@ async def test_each_listed_name_can_be_opened(client, volume):
 @pytest.mark.parametrize("volume", TREES)
 async def test_holes_are_sent_as_holes(client, volume):
     async with client.download(volume, (b"tree", b"sparse")) as download:
-        assert sum([len(piece) async for piece in download if isinstance(piece, bytes)]) == 8192
+        data = [piece async for piece in download if isinstance(piece, bytes)]
+    assert len(data) == 2
+    assert max(map(len, data)) <= 4096
 
 
 async def test_a_hole_of_a_terabyte_is_one_piece(client):
