@@ -119,6 +119,11 @@ bool nc_files_describe(const struct volume *volume, int parent, const char *name
         .size = S_ISREG(status.st_mode) ? (uint64_t)status.st_size : 0,
         .modified = status.st_mtime,
     };
+    if (S_ISREG(status.st_mode) && status.st_blocks < status.st_size / 512)
+        entry->wire.mode |= MODE_HAS_HOLES;
+    /* With the device, because each subvolume of Btrfs numbers its own inodes. */
+    if (S_ISREG(status.st_mode) && status.st_nlink > 1)
+        snprintf(entry->rest, sizeof entry->rest, "%lx%016lx", status.st_dev, status.st_ino);
     if (S_ISLNK(status.st_mode) && !read_link(volume, parent, name, entry))
         nc_files_mark_unreadable(entry);
     return true;

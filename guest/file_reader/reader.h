@@ -14,6 +14,7 @@ enum {
     MAX_DOWNLOADS = 16,
     MAX_DATA_BYTES = 256 * 1024,
     MAX_TEXT_BYTES = 400,
+    MODE_HAS_HOLES = 0x8000,
 };
 
 enum request_type { ASK_VOLUMES = 1, ASK_STAT, ASK_LIST, ASK_OPEN, ASK_NEXT };

@@ -99,6 +99,8 @@ _OBSTACLES: Final = {
     4: "it is a copy of another Btrfs volume, and has the same UUID",
 }
 _KINDS: Final = dict(enumerate((Kind.FILE, Kind.FOLDER, Kind.LINK, Kind.SPECIAL, Kind.UNREADABLE)))
+_MODE_HAS_HOLES: Final = 0x8000
+_LINK_ID: Final = re.compile(rb"[0-9a-f]{1,32}")
 _LOGICAL_VOLUME: Final = re.compile(rb"[\w+.-]{1,127}:[\w+.-]{1,127}")
 
 
@@ -219,4 +221,6 @@ def parse_entry(frame: Frame, *, named: bytes | None = None) -> tuple[int, Entry
         modified=min(max(modified, 0), LAST_SECOND),
         target=rest if kind is Kind.LINK else b"",
         problem=_reason(problem, rest)[1] if kind is Kind.UNREADABLE else "",
+        has_holes=kind is Kind.FILE and bool(mode & _MODE_HAS_HOLES),
+        link_id=int(rest, 16) if kind is Kind.FILE and _LINK_ID.fullmatch(rest) else 0,
     )
