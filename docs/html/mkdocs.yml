@@ -209,6 +209,7 @@ nav:
       - internals/merges.md
       - internals/disk-errors.md
       - internals/file-reader.md
+      - internals/saved-files.md
       - internals/state.md
       - internals/shutdown.md
       - internals/failover-in-tasks.md

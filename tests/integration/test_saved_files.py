@@ -178,4 +178,4 @@ def test_nothing_is_left_of_the_readers_of_a_killed_node(node, backup):
     node.start()
     wait_until(lambda: not [*node.data.glob("vm/run/reader-*")], every=0.2)
     # It would be refused if a reader still held it.
-    node.run("backup", "delete", backup["source"], "--from", "vault", "--yes")
+    node.run("backup", "delete", backup["source"])

@@ -197,8 +197,7 @@ async def write_zip(top: Entry, pieces: AsyncIterator[Piece], output: Output, sp
 
     *spool* is a directory for a temporary file.
     """
-    file = await trio.to_thread.run_sync(_temporary_file, spool)
-    async with trio.wrap_file(file) as spooled:
+    with await trio.to_thread.run_sync(_temporary_file, spool) as spooled:
 
         async def append(data: bytes) -> None:
             if directory.position > MAX_DIRECTORY_BYTES:
@@ -207,7 +206,7 @@ async def write_zip(top: Entry, pieces: AsyncIterator[Piece], output: Output, sp
                     why="the folder has too many entries",
                     remedy="download it as tar, or its subfolders one by one",
                 )
-            await spooled.write(data)
+            await trio.to_thread.run_sync(spooled.write, data)
 
         directory, count = Output(append), 0
         async for member in _Members(top, pieces):
@@ -228,8 +227,8 @@ async def write_zip(top: Entry, pieces: AsyncIterator[Piece], output: Output, sp
             count += 1
         await directory.flush()
         offset = output.position
-        await spooled.seek(0)
-        while data := await spooled.read(CHUNK_BYTES):
+        await trio.to_thread.run_sync(spooled.seek, 0)
+        while data := await trio.to_thread.run_sync(spooled.read, CHUNK_BYTES):
             await output.write(data)
     await output.write(zip_format.end(count, offset, directory.position))
 
