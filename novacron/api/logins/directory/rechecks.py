@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import trio
+
 from novacron.api.logins.accounts import Account, Accounts, Changes
 from novacron.api.logins.directory import users
 from novacron.api.logins.directory.connection import IncompleteAnswerError
@@ -102,6 +104,7 @@ class Rechecks:
         """Store what has changed, and end the logins and tokens that have lost their rights."""
         async with self._tokens.following_rights():
             for name, report in found.reports.items():
+                await trio.lowlevel.checkpoint()  # There may be thousands.
                 if users.updated(self._accounts, *report) != report.user:
                     await self._store(name, report)
 
