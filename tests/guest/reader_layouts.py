@@ -39,7 +39,7 @@ mkfs.btrfs -q --checksum blake2 /dev/vde
 put() { echo "$1" >"/mnt/$2" && umount /mnt; }
 mount -t ext3 /dev/vg/mirror /mnt && put mirrored file
 mount -t ext2 /dev/vg/origin /mnt && put before file
-lvm lvcreate -y -s -n snapshot -L 8M vg/origin /dev/vda
+lvm lvcreate -y -s -n earlier -L 8M vg/origin /dev/vda
 mount -t ext2 /dev/vg/origin /mnt && put after file
 ntfs-3g /dev/vdc /mnt && put long %(name)s
 mount -t vfat -o utf8 /dev/vdd /mnt && put long %(name)s
@@ -80,7 +80,7 @@ def client(tmp_path_factory):
     [
         ("vg:mirror", b"file", b"mirrored\n"),
         ("vg:origin", b"file", b"after\n"),
-        ("vg:snapshot", b"file", b"before\n"),
+        ("vg:earlier", b"file", b"before\n"),
         ("ntfs", LONG_NAME, b"long\n"),
         ("fat", LONG_NAME, b"long\n"),
         ("btrfs", b"file", b"".join(b"%d\n" % number for number in range(1, 10_000))),
