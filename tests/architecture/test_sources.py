@@ -88,6 +88,7 @@ ALLOWED_BLOCKING = {
     ("novacron/cli/people/device_flow.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/task_progress.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/follower.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/backups/files/disks.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/declarative/cluster.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/declarative/command.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/declarative/unplanned_quota.py", "time.sleep"): "a command has no event loop",
