@@ -235,6 +235,7 @@ def test_only_the_native_package_imports_the_compiled_module() -> None:
 MIRRORS_NO_PACKAGE = {
     "architecture",
     "contracts",
+    "directories",
     "integration",
     "integrations",
     "compat",

@@ -221,7 +221,7 @@ def test_a_person_of_the_directory_logs_in_and_is_listed(
         browser.wait_for_text("In the directory: disabled", "tbody")
         look(browser, "users-directory")
         browser.click("Reset")
-        finish(browser, "Reset", {"Second factor": "none"})
+        finish(browser, "Reset", {"Second factor": "None"})
         directory.stop()
         findings = {one["check"]: one for one in post(node, "/node/doctor")["findings"]}
         assert findings["directory"]["code"] == "directory.unusable"

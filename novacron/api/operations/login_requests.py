@@ -13,7 +13,7 @@ _TEXT = r"^[^\x00-\x1f\x7f]*$"
 UserName = Annotated[str, Field(pattern=_NAME), AfterValidator(str.lower)]
 LoginName = Annotated[
     str,
-    Field(min_length=1, max_length=256, pattern=_TEXT),
+    Field(pattern=r"^[^\x00-\x1f\x7f]{1,256}$"),
     AfterValidator(lambda name: name.strip().lower()),
 ]
 ProjectName = Annotated[str, Field(pattern=_PROJECT), AfterValidator(str.lower)]

@@ -27,7 +27,11 @@ async def test_an_administrator_sets_tests_edits_and_removes_the_directory(
         password.write_text(f"{PASSWORD}\r\n", encoding="utf-16")
         line = f"directory set {mock.url} --bind-user cn=svc --password-file {password}"
         assert "--directory-ca" in await run(line, fails=1)
-        for content in (ssl.PEM_cert_to_DER_cert(pem), pem.replace("\n", "\r\n").encode("utf-16")):
+        for content in (
+            ssl.PEM_cert_to_DER_cert(pem),
+            pem.replace("\n", "\r").encode(),
+            pem.replace("\n", "\r\n").encode("utf-16"),
+        ):
             ca.write_bytes(content)
             assert "set the directory mock.test" in await run(f"{line} --directory-ca {ca}")
         assert set(mock.binds) == {("cn=svc", PASSWORD)}

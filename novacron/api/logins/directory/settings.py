@@ -218,7 +218,7 @@ def _normalized(fields: Mapping[str, Any]) -> Directory:
     if wanted.user_filter:
         parse_filter(wanted.user_filter)
     # Only the certificates: the file may have a private key too.
-    certificates = "\n".join(_CERTIFICATE.findall(wanted.ca_certificate))
+    certificates = "\n".join(_CERTIFICATE.findall("\n".join(wanted.ca_certificate.splitlines())))
     if wanted.ca_certificate and not certificates:
         raise unreadable_ca_error()
     servers = tuple(dict.fromkeys(str(parse_server(one)) for one in wanted.servers))
