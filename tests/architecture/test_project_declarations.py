@@ -118,5 +118,5 @@ def test_a_list_without_a_filter_is_found() -> None:
 
 
 def test_the_gate_resolves_the_vm_of_every_request_that_expects_an_id() -> None:
-    expecting = {row.name for row in ROWS if issubclass(row.request_record(), OfVm)}
+    expecting = {row.name for row in ROWS if issubclass(row.request_record(), OfVm | OfSavedDisks)}
     assert expecting == {row.name for row in ROWS if kinds_of(row.access.fields).get("vm") == "vm"}

@@ -51,6 +51,9 @@ CASTS = {
     "shared_volumes": {"task.task.holds[0]"},
     "verification": {"request.source"},
     "wiring": {"changed"},
+    # A file reader has a run directory and a hold as a VM has.
+    "reader": {"f'{reader_vm.ID_PREFIX}{uuid.uuid4().hex[:12]}'"},
+    "readers": {"id", "reader_vm.ID_PREFIX"},
 }
 """What each module may turn into a ``VmId``. Prefer to declare the type where the text comes from."""
 MATCHING = {

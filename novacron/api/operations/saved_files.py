@@ -2,57 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING
 
-from novacron.api.errors import ForbiddenError
-from novacron.api.operations.operation import Group, members, operation
-from novacron.orchestration.nodes.component import Nodes
-from novacron.orchestration.saved_files.component import SavedFiles
+from novacron.api.operations.operation import members, operation
+from novacron.api.operations.saved_file_calls import DISK_FIELDS, SavedFileCalls
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
-    from novacron.orchestration.frame.peers import Node
     from novacron.orchestration.saved_files import requests
-    from novacron.orchestration.saved_files.reader import Reader
-
-DISK_FIELDS: Final = "vm:vm source:backup snapshot target at site_copy:closed site:closed"
-
-
-class SavedFileCalls(Group):
-    """What the operations share with the download, which is a stream."""
-
-    async def _reader_for(self, caller: Caller, request: requests.OfSavedDisks) -> Reader | Node:
-        """Return the reader for the request's disks, which may be starting, or the node to ask."""
-        from novacron.orchestration.saved_files.search import Elsewhere
-
-        if request.site_copy and caller.scope.usable is not None:
-            raise ForbiddenError(
-                "reading the files of another site's copies is not allowed",
-                why="they belong to no project of this site, and the caller is confined to some",
-            )
-        files = await self._use(SavedFiles)
-        found = await files.search.find(request, caller.scope.usable, may_forward=not caller.here)
-        if isinstance(found, Elsewhere):
-            return (await self._use(Nodes)).neighbours.find(found.node)
-        caller.facts.update(name=found.vm_name, disks=found.title)
-        return await files.readers.get(found, is_member=caller.scope.usable is not None)
 
 
 class SavedFileOperations(SavedFileCalls):
     orchestrated = True
-
-    async def _forward(
-        self,
-        node: Node,
-        name: str,
-        caller: Caller,
-        request: requests.ListSavedVolumes | requests.ListSavedFolder,
-    ) -> object:
-        forwarder = (await self._use(Nodes)).forwarder
-        return await forwarder.forward(
-            node, name, request, caller.principal, extra_seconds=request.wait, facts=caller.facts
-        )
 
     @operation("saved.volumes", "POST /saved-files/volumes", action="vm.files", lasts="wait")
     @members(f"{DISK_FIELDS} wait")
@@ -61,11 +23,7 @@ class SavedFileOperations(SavedFileCalls):
     ) -> responses.SavedVolumeList:
         """List the volumes on the disks of a backup, a snapshot or another site's copy. The first
         call starts a hidden VM that reads them, and that ends after five idle minutes."""
-        found = await self._reader_for(caller, request)
-        if isinstance(found, tuple):
-            response = await self._forward(found, "saved.volumes", caller, request)
-            return cast("responses.SavedVolumeList", response)
-        return await found.list_volumes(request.wait)
+        return await self._list_volumes(caller, request)
 
     @operation("saved.folder", "POST /saved-files/folder", action="vm.files", lasts="wait")
     @members(f"{DISK_FIELDS} volume path cursor limit wait")
@@ -73,8 +31,4 @@ class SavedFileOperations(SavedFileCalls):
         self, caller: Caller, request: requests.ListSavedFolder
     ) -> responses.SavedFolder:
         """List a page of a folder in such a volume. Symbolic links are never followed."""
-        found = await self._reader_for(caller, request)
-        if isinstance(found, tuple):
-            response = await self._forward(found, "saved.folder", caller, request)
-            return cast("responses.SavedFolder", response)
-        return await found.list_folder(request)
+        return await self._list_folder(caller, request)

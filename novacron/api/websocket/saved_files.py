@@ -6,7 +6,7 @@ import hashlib
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import members
-from novacron.api.operations.saved_files import DISK_FIELDS, SavedFileCalls
+from novacron.api.operations.saved_file_calls import DISK_FIELDS, SavedFileCalls
 from novacron.api.websocket.remote import relay
 from novacron.http.websocket import MAX_PAYLOAD_BYTES, WebSocket
 from novacron.orchestration.nodes.component import Nodes

@@ -10,16 +10,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-import trio
-
 from novacron.orchestration.saved_files.origins import SavedDisk
 from novacron.units import GIB, KIB, MIB
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.file_reader import guest_files
+from novacron.vm.file_reader.overlays import create_overlay
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import allowances, command_line, error_log, launch_attempts
 from novacron.vm.qemu.launcher import Child, Launch
-from novacron.vm.storage import qemu_img
 
 ID_PREFIX: Final = "reader-"
 PORT: Final = "files"
@@ -87,7 +85,7 @@ async def start(hypervisor: Hypervisor, id: str, disks: Sequence[SavedDisk]) -> 
     await hypervisor.launcher.ensure_confining()
     overlays = [directory / overlay_name(number) for number in range(len(disks))]
     for path, disk in zip(overlays, disks, strict=True):
-        await _create_overlay(path, disk.size_bytes, overlay_bytes(len(disks)))
+        await create_overlay(path, disk.size_bytes, overlay_bytes(len(disks)))
     opened = [allowances.OpenDisk(one.size_bytes, 1, len(one.blockdevs)) for one in disks]
     launch = Launch(
         id=id,
@@ -109,9 +107,3 @@ async def remove(hypervisor: Hypervisor, id: str) -> None:
     with contextlib.suppress(VmNotFoundError):
         await hypervisor.launcher.forget(id)
     await hypervisor.remove_directory(id)
-
-
-async def _create_overlay(path: Path, disk_bytes: int, file_bytes: int) -> None:
-    await qemu_img.create(path, disk_bytes, what="create an overlay for the file reader")
-    async with await trio.open_file(path, "r+b") as file:
-        await file.truncate(file_bytes)  # It stays sparse.

@@ -5,6 +5,8 @@ from typing import Annotated, Final, Literal, Self
 from pydantic import Field, model_validator
 
 from novacron.orchestration.frame.requests import Name, Reference, Request
+from novacron.units import VmId
+from novacron.vm.settings import REFERENCE_LIMITS
 
 MAX_WAIT_SECONDS: Final = 300
 MAX_PAGE_ENTRIES: Final = 1000
@@ -28,7 +30,10 @@ class OfSavedDisks(Request):
     source: Reference | None = Field(
         None, description="The name or id that the backed-up VM had, or a backup's id."
     )
-    vm: Reference | None = Field(None, description="The name or id of the VM with the snapshot.")
+    # As in OfVm, the gate replaces a reference with the id.
+    vm: Annotated[VmId, Field(**REFERENCE_LIMITS)] | None = Field(
+        None, description="The name or id of the VM with the snapshot."
+    )
     snapshot: Reference | None = Field(None, description="The snapshot's name or id.")
     site_copy: Reference | None = Field(
         None, description="The name or id of another site's VM, of which this site holds a copy."

@@ -29,7 +29,6 @@ from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.project_names import short_name
 from novacron.record import Record
 from novacron.tasks.references import find, is_within
-from novacron.units import VmId
 from novacron.vm.errors import VmNotFoundError
 
 OFFER_SECONDS: Final = hang_timeout(3.0)
@@ -68,7 +67,7 @@ class OriginSearch:
     ) -> Origin | Elsewhere:
         """Raises NovaCronError. A request with a VM has been routed to that VM's node."""
         if request.vm and request.snapshot:
-            vm = self._host.inventory.get(VmId(request.vm))
+            vm = self._host.inventory.get(request.vm)
             own = {one.id: one for one in vm.snapshots if not (one.temporary or one.displaced)}
             listing = f"novacron vm snapshots {vm.name}"
             snapshot = find(request.snapshot, own, lambda one: one.name, "snapshot", listing)
