@@ -28,6 +28,7 @@ REASONS = {
     # The pool cannot serve a request, so that is refused or another pool is chosen. The caller
     # knows the message and the remedy, and must say so before it changes anything.
     "refusal": {
+        "block_devices": "SnapshotOrigin.open",
         "takes_io_threads": "pool_takes_them",
         "on_file_system": """
             CopyStore.__init__ PoolLocks._shared_directory SharedPools._pool_here

@@ -15,6 +15,7 @@ from novacron.api.projects.references import KINDS
 from novacron.api.projects.views import VIEWS
 from novacron.api.websocket.streams import Streams
 from novacron.orchestration.frame.requests import NewNic, OfVm
+from novacron.orchestration.saved_files.requests import OfSavedDisks
 from novacron.security import Role
 from novacron.security.access.policy import RULES
 from tests.api.routes import OPERATIONS
