@@ -50,6 +50,7 @@ nav:
       - guide/web-page.md
       - guide/hosts-in-the-page.md
       - guide/images.md
+      - guide/templates.md
       - guide/snapshots.md
       - guide/rebuilding.md
       - guide/guest-networks.md

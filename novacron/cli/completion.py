@@ -38,6 +38,7 @@ _NAME_SOURCES = {
     "novacron vm VM": _VMS,
     "novacron vm IMAGE": _IMAGES,
     "novacron image IMAGE": _IMAGES,
+    "novacron image VM": _VMS,
     "novacron vm NETWORK": ("networks", "name"),
     "novacron vm PEER": _VMS,
     "novacron network NETWORK": ("networks", "name"),

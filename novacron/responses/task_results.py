@@ -415,6 +415,12 @@ class ImageResult(TypedDict):
     sha256: str
 
 
+class CreatedImageResult(ImageResult):
+    """The image that was created from a VM."""
+
+    warning: NotRequired[str]
+
+
 class TrashRestoreResult(DiskChange, total=False):
     """The VM and, by the kind of the entry, its disk, snapshot or firmware; or the files."""
 
@@ -498,6 +504,7 @@ class TypedResult(TypedDict, total=False):
     cluster_scrub: ScrubResult
     cluster_shutdown: ShutdownResult
     cluster_test: ClusterTestResult
+    image_create: CreatedImageResult
     image_fetch: ImageResult
     image_import: ImageResult
     ml_train: TrainingResult

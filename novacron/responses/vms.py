@@ -387,6 +387,25 @@ class VmList(TypedDict):
     vms: list[VmSummary]
 
 
+class ImageDefaults(TypedDict):
+    """The hardware that a new VM gets from its image, unless its request has these fields."""
+
+    cpus: int
+    memory_bytes: int
+    max_cpus: int
+    max_memory_bytes: int
+    os: Literal["linux", "windows"]
+    chipset: Literal["i440fx", "q35"]
+    firmware: Literal["bios", "uefi"]
+    secure_boot: bool
+    tpm: bool
+    disk_bus: Literal["virtio", "sata", "scsi"]
+    nic_model: Literal["virtio", "e1000e"]
+    display: Literal["none", "vnc"]
+    hyperv: Literal["auto", "on", "off"]
+    clock: Literal["auto", "utc", "local"]
+
+
 class ImageFile(TypedDict):
     id: str
     name: str
@@ -400,7 +419,8 @@ class ImageFile(TypedDict):
     file_bytes: Annotated[int, "The size of the image file."]
     sha256: Annotated[str, "The hash of the stored file, after any unpacking and conversion."]
     created_at: Annotated[float, "When the image was imported, in epoch seconds."]
-    source: Annotated[str, "The image's source file name or URL, without credentials."]
+    source: Annotated[str, "The image's source file name or URL, without credentials; or its VM."]
+    defaults: NotRequired[Annotated[ImageDefaults, "Only of an image that was created from a VM."]]
 
 
 class Image(ImageFile):

@@ -12,6 +12,7 @@ from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
 from novacron.pacing import clock
 from novacron.parsing.project_names import SEPARATOR, project_of
 from novacron.units import VmId
+from novacron.vm.image_defaults import ImageDefaults
 from novacron.vm.pci_layout import PciLayout
 from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
 from novacron.vm.settings import DiskBus, HardwareSettings, NicModel, PolicySettings
@@ -779,4 +780,9 @@ class Image(Stored):
     file_bytes: int
     created_at: float = Field(default_factory=clock.wall)
     source: str = ""
-    """File name or URL it came from, without credentials."""
+    """File name or URL it came from, without credentials; or the VM."""
+    defaults: Annotated[ImageDefaults | None, OMITTED_IF_EMPTY] = None
+    """The hardware of the VM that it was created from. This and the next fields repeat the end of
+    its file: see ``storage/images/trailer.py``."""
+    pci_layout: Annotated[PciLayout | None, OMITTED_IF_EMPTY] = None
+    variables_bytes: Annotated[int, OMITTED_IF_EMPTY] = 0

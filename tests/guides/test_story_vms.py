@@ -14,6 +14,7 @@ STORY = Story(
         "images.md",
         "virtual-machines.md",
         "snapshots.md",
+        "templates.md",
         "pools.md",
         "importing.md",
         "hardware.md",

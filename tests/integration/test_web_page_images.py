@@ -40,3 +40,34 @@ def test_images_come_from_an_upload_and_from_the_catalog(hosts, browser, tmp_pat
         submit(browser, "Create", {"Name": "db", "Image": "rocky/9 (download)", "Memory": "64M"})
         wait_until(lambda: len(node.ask("vms")["vms"]) == 2)
         assert node.ask("images/rocky-9")["used_by"] == ["db"]
+
+
+@pytest.mark.slow
+def test_a_vm_becomes_an_image_whose_hardware_new_vms_get(hosts, browser, tmp_path):
+    node, _ = hosts
+    node.start()
+    hardware = ("--os", "windows", "--bios", "--no-tpm", "--cpus", "3", "--memory", "96M")
+    node.run("vm", "create", "gold", "--disk", "1M", "--no-start", *hardware)
+    node.run("vm", "snapshot", "gold", "clean")
+    created = node.run("image", "create", "first", "--from-vm", "gold", "--snapshot", "clean")
+    assert "Sysprep" in str(created)
+    assert "3 vCPUs, 96.0 MiB, BIOS, Windows" in str(node.run("image", "list"))
+    (tmp_path / "vms.yaml").write_text("vms:\n  declared: {image: first, state: stopped}\n")
+    for _ in range(2):
+        node.run("apply", str(tmp_path / "vms.yaml"), "--yes")
+        vm = node.ask("vms/declared")
+        assert (vm["cpus"], vm["os"], vm["firmware"], vm["tpm"]) == (3, "windows", "bios", False)
+
+    log_in(browser, node)
+    browser.click("gold")
+    browser.click("Create image")
+    submit(browser, "Create", {"Name": "base"})
+    visit(browser, "Images")
+    browser.wait_for_text("base VM gold 3 vCPUs, 96 MiB, Windows, q35, BIOS", "tbody")
+    browser.click("Create VM")
+    browser.wait_for_text("The image's hardware", "dialog")
+    submit(browser, "Create", {"Name": "new", "vCPUs": "1", "Start after creation": False})
+    wait_until(lambda: len(node.ask("vms")["vms"]) == 3)
+    vm = node.ask("vms/new")
+    assert (vm["cpus"], vm["memory_bytes"], vm["os"]) == (1, 96 * 2**20, "windows")
+    assert (vm["image"], vm["firmware"], vm["tpm"]) == ("base", "bios", False)

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.storage.images.requests import (
+        CreateImage,
         ImportImage,
         ListImages,
         OfClusterImage,
@@ -54,6 +55,15 @@ class Images(Group):
         """
         return self._task_response(
             await (await self._use(VmImages)).images.fetch(request, str(caller))
+        )
+
+    @operation("image.create", "POST /vms/{vm}/image")
+    @members("vm:vm name:new-beside pool:pool snapshot disk")
+    async def create(self, caller: Caller, request: CreateImage) -> responses.TaskStarted:
+        """Create an image from a disk of a VM or of its snapshot, with the VM's hardware as the
+        defaults of new VMs. The task's result has its `id` and `name`."""
+        return self._task_response(
+            await (await self._use(VmImages)).templates.create(request, str(caller))
         )
 
     @operation("image.delete", "DELETE /images/{image}")

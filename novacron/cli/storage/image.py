@@ -21,11 +21,12 @@ from novacron.cli.output.result import print_note, print_result
 from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.storage.upload import looks_like_file, upload_image
 from novacron.cli.stored import ArgumentError
-from novacron.cli.task_progress import EXIT_FAILED, TaskRunner
-from novacron.cli.vm.arguments import parse_full_name, read_file
+from novacron.cli.task_progress import EXIT_FAILED, TaskRunner, with_notes
+from novacron.cli.vm.arguments import drop_unset, parse_full_name, read_file
 from novacron.cli.vm.show import display_fields
 from novacron.parsing import urls
 from novacron.parsing.project_names import DEFAULT_PROJECT, relative_name
+from novacron.parsing.text import format_count
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -76,6 +77,23 @@ def _format_imported_image(runner: TaskRunner, task: responses.Task) -> str:
     return f"imported {shown} ({format_size(image['size_bytes'])}); use it with `novacron vm create NAME {use[image['kind']]}`"
 
 
+def create_image(args: argparse.Namespace) -> int:
+    body = drop_unset(
+        {field: getattr(args, field) for field in ("name", "snapshot", "disk", "pool")}
+    )
+    with TaskRunner(args) as runner:
+        return runner.run(
+            [lambda client: client.post(f"vms/{quote_segment(args.vm)}/image", body)],
+            partial(_format_created_image, runner),
+        )
+
+
+def _format_created_image(runner: TaskRunner, task: responses.Task) -> str:
+    shown = cell(relative_name(runner.client.project or DEFAULT_PROJECT, task["subject"]))
+    line = f"created image {shown}; use it with `novacron vm create NAME --image {shown}`"
+    return with_notes(line, task)
+
+
 def _call_cluster_wide(client: NodeClient, call: Callable[[str], Any], path: str) -> Any:
     """Call the cluster-wide form of *path*, or the node's own with --node or an old release."""
     if not client.node:
@@ -100,7 +118,25 @@ def _format_images(client: NodeClient, images: Sequence[responses.Image]) -> str
         return "no images; add one with `novacron image import FILE`"
     short = shortener(client, [image["name"] for image in images])
     rows = [_image_table_row(image, short) for image in images]
-    return table(list(rows[0]), [list(row.values()) for row in rows], optional=("file", "pool"))
+    if any("defaults" in image for image in images):
+        for row, image in zip(rows, images, strict=True):
+            row["from"] = image["source"] or None
+            row["hardware"] = (
+                _summarize_defaults(image["defaults"]) if "defaults" in image else None
+            )
+    optional = [name for name in ("file", "pool", "from") if name in rows[0]]
+    return table(list(rows[0]), [list(row.values()) for row in rows], optional=optional)
+
+
+def _summarize_defaults(defaults: responses.ImageDefaults) -> str:
+    parts = [
+        format_count(defaults["cpus"], "vCPU"),
+        format_size(defaults["memory_bytes"]),
+        "Secure Boot" if defaults["secure_boot"] else defaults["firmware"].upper(),
+        "TPM" * defaults["tpm"],
+        "Windows" * (defaults["os"] == "windows"),
+    ]
+    return ", ".join(filter(None, parts))
 
 
 def _image_table_row(image: responses.Image, short: Shorten) -> dict[str, object]:
@@ -193,6 +229,21 @@ COMMANDS = [
                 "image type, if it cannot be detected (boot: a kernel or initrd)",
                 choices=("disk", "iso", "boot"),
             ),
+            TASK,
+        ),
+        Command(
+            "create - Create an image from a VM",
+            "Create an image from the boot disk of a VM or of its snapshot. New VMs get that VM's hardware\nunless options say otherwise, and an identity of their own. The VM may keep running. Generalize\nthe guest first: Windows with Sysprep, Linux with `cloud-init clean --machine-id`.",
+            {
+                "novacron image create web-base --from-vm web": "then: novacron vm create web-2 --image web-base",
+                "novacron image create server-2025 --from-vm gold --snapshot sysprep": "",
+            },
+            create_image,
+            argument("NAME", "image name", type=parse_full_name),
+            option("--from-vm VM", "the VM to copy", dest="vm", required=True),
+            option("--snapshot SNAPSHOT", "copy this snapshot, not the current state"),
+            option("--disk DISK", "disk to copy (default: the one that the VM boots from)"),
+            option("--pool POOL", "storage pool (see `novacron pool`)"),
             TASK,
         ),
         Command(

@@ -255,7 +255,7 @@ def _format_field_for_display(name: str, value: Any) -> Any:
         return _format_live_restore(value)
     if name == "live_import":
         return _format_live_import(value)
-    if name == "replica":
+    if name in ("replica", "defaults"):
         return display_fields(value)
     if isinstance(value, list) and value and isinstance(value[0], Mapping):
         return [display_fields(one) for one in value]

@@ -312,7 +312,7 @@ class ReplaceVm(CreateVm, OfVm):
     def new_vm(self) -> CreateVm:
         given = self.model_fields_set & CreateVm.model_fields.keys()
         fields = {name: getattr(self, name) for name in CreateVm.model_fields}
-        return CreateVm.model_construct(given, **fields)
+        return CreateVm.model_construct(given, **fields).with_open_fields(self.open_fields)
 
 
 class RestartVm(OfVm):

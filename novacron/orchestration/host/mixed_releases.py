@@ -88,9 +88,12 @@ class MixedReleases:
             return None
         return await self._hooks.sites_support(version)
 
+    def has_older_node(self, version: int) -> bool:
+        return any(one.spec_version < version for one in self._peers())
+
     async def any_is_older(self, version: int) -> bool:
         """Return whether a node or a paired site is known to lack spec *version*."""
-        if any(one.spec_version < version for one in self._peers()):
+        if self.has_older_node(version):
             return True
         return await self._hooks.sites_support(version) is False
 

@@ -29,6 +29,7 @@ from novacron.errors import (
     UnansweredError,
 )
 from novacron.orchestration.frame.cluster_records import current_trial
+from novacron.orchestration.frame.hardware_requests import NewHardware
 from novacron.orchestration.frame.peer_calls import Empty, PeerCall, ask_each
 from novacron.orchestration.frame.peers import ERRORS_BY_CODE, Node, Peers, UnknownRequestError
 from novacron.orchestration.frame.requests import WatchTask
@@ -61,6 +62,7 @@ from novacron.tasks.references import ID_LENGTH, as_name, matching_ids
 from novacron.tasks.visibility import allows_task
 from novacron.units import MIB
 from novacron.vm.errors import VmError, VmUnavailableError, VmUnresponsiveError
+from novacron.vm.versions import TEMPLATE_SPEC_VERSION
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -180,6 +182,8 @@ class Forwarder:
         if limiter.borrowed_tokens >= MAX_LONG_POLLS and (wait := getattr(request, "wait", 0)):
             await trio.sleep(min(wait, POLL_INTERVAL_SECONDS))
             request = request.model_copy(update={"wait": 0.0})
+        if isinstance(request, NewHardware) and self._knows_image_defaults(node):
+            request = request.as_chosen()
         message = _build_forwarded_request(operation, request, principal)
         timeout_seconds = TIMEOUT_SECONDS + extra_seconds
         send = partial(self._call_peer, node, timeout_seconds=timeout_seconds, facts=facts)
@@ -195,6 +199,11 @@ class Forwarder:
         if operation in ("task.read", "task.cancel"):
             _name_node_of_failure(response, node)
         return response
+
+    def _knows_image_defaults(self, node: Node) -> bool:
+        """A node that has not reported its release counts as up to date."""
+        hosts = (one.host for one in self._neighbours.cached() if one.node.id == node.id)
+        return all(host is None or host.spec_version >= TEMPLATE_SPEC_VERSION for host in hosts)
 
     async def broadcast(
         self, operation: str, request: BaseModel, principal: Principal

@@ -40,12 +40,14 @@ from novacron.vm.errors import (
     ProjectQuotaError,
     ProjectRuleError,
     VmCapacityError,
+    VmUnavailableError,
     VmUnresponsiveError,
 )
 from novacron.vm.settings import FREEZE_SETTINGS, SETTINGS
 from novacron.vm.spec import SeedPassword, Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.images.names import is_catalog_name
+from novacron.vm.versions import TEMPLATE_SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -94,6 +96,8 @@ class FetchAndCreate(CostlyTask):
     by_member: Annotated[bool, OMITTED_IF_EMPTY] = False
     password: Annotated[SeedPassword | None, OMITTED_IF_EMPTY] = None
     """In place of the request's."""
+    open_fields: Annotated[tuple[str, ...], OMITTED_IF_EMPTY] = ()
+    """Those of the request, which is stored with a value for every field."""
 
     def cost(self, host: Host) -> str:
         if not allocation.is_thick(host.pools, pool := self.wanted.pool):
@@ -246,6 +250,12 @@ class VmCreation:
     async def _forward(
         self, host: Candidate, operation: str, request: CreateVm, principal: Principal
     ) -> JsonObject:
+        if request.has_image_defaults and host.spec_version < TEMPLATE_SPEC_VERSION:
+            raise VmUnavailableError(
+                f"cannot create {request.name} on {host.name}",
+                why="its release would ignore the boot entries and the hardware of the image",
+                remedy=f"upgrade {host.name}, or choose another node with --on",
+            )
         sent = _for_release(request, host.spec_version)
         return await self._forwarder.forward(Node(host.id, host.name), operation, sent, principal)
 
@@ -307,14 +317,19 @@ class VmCreation:
         )
         wanted = plan.request.model_copy(update={"password": None})
         arguments = FetchAndCreate(
-            wanted=wanted, sources=sources, by_member=by_member, password=password
+            wanted=wanted,
+            sources=sources,
+            by_member=by_member,
+            password=password,
+            open_fields=tuple(sorted(wanted.open_fields)),
         )
         return await self._tasks.enqueue(arguments, plan.request.name, caller=caller)
 
     async def _fetch_images_and_create_vm(
         self, context: TaskContext, arguments: FetchAndCreate
     ) -> None:
-        request, caller = arguments.wanted, context.task.caller
+        request = arguments.wanted.with_open_fields(arguments.open_fields)
+        caller = context.task.caller
         sources: Sequence[Source] = [
             Source(Node(node.id, node.name), HeldImage(**image.model_dump()))
             for node, image in arguments.sources

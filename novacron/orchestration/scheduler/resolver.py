@@ -56,6 +56,7 @@ class RequestResolver:
         await self._check_unreported(request, neighbours)
         request = self._resolve_affinity(request, neighbours)
         request = await self._fetcher.resolve_catalog_name(request)
+        request = await self._fetcher.with_image_defaults(request)
         images = await self._fetcher.required_images(request)
         request = with_references(
             request, {key: content_reference(image) for key, image in images.items()}
@@ -75,10 +76,12 @@ class RequestResolver:
         request = request if is_placed else self._resolve_affinity(request, ())
         model = await self.cpu.for_request(request.cpu_model, neighbours)
         request = await self._fetcher.resolve_catalog_name(request)
+        request = await self._fetcher.with_image_defaults(request)
         return ResolvedRequest(request.model_copy(update={"cpu_model": model}))
 
     async def after_fetch(self, stored: CreateVm) -> ResolvedRequest:
         """Take up a request that has waited for its images; a default network may be new."""
+        stored = await self._fetcher.with_image_defaults(stored)
         return ResolvedRequest(await self._reservations.with_default_network(stored))
 
     async def _with_name_and_networks_checked(

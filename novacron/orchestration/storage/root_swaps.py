@@ -150,8 +150,12 @@ class RootSwaps:
         create_disk: Callable[[], Awaitable[object]] | None = None,
         shutdown_seconds: float = SHUTDOWN_SECONDS,
         notes: Sequence[str] = (),
+        variables: bytes | None = None,
     ) -> None:
-        """Give *vm* the *system*, start it if it is to run, and commit the task."""
+        """Give *vm* the *system*, start it if it is to run, and commit the task.
+
+        *variables* are the UEFI variables of a new system that brings its own.
+        """
         await self.check(vm, system, consumed)
         entry, is_to_run = self._entry(vm, new_id()), self._is_to_run(vm)
         undo = UndoRootSwap(
@@ -169,7 +173,7 @@ class RootSwaps:
                 # That can take hours, during which the guest has run.
                 vm = self._inventory.get(vm.id)
                 await self.check(vm, system, consumed)
-            variables = await self._next_variables(vm, consumed)
+            variables = variables or await self._next_variables(vm, consumed)
             with self._keeping_room(vm):
                 notes = [*notes, *await self._shut_down(context, vm, shutdown_seconds)]
                 after = await self._switch(vm, system, entry, consumed, variables)

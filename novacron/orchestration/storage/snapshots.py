@@ -163,6 +163,16 @@ class ForgetSnapshot(UndoStep):
     snapshot: str
 
 
+def find_snapshot(vm: Vm, reference: str) -> Snapshot:
+    return find(
+        reference,
+        {snapshot.id: snapshot for snapshot in vm.visible_snapshots()},
+        lambda one: one.name,
+        f"snapshot of {vm.name} called",
+        f"novacron vm snapshots {vm.name}",
+    )
+
+
 class Snapshots:
     def __init__(self, host: Host, overlays: Overlays, restores: VmRestores) -> None:
         self._inventory = host.inventory
@@ -182,13 +192,7 @@ class Snapshots:
 
     def find(self, vm: Vm, reference: str) -> Snapshot:
         """Look up a snapshot of *vm* by name or id. Raises VmNotFoundError, VmInvalidError."""
-        return find(
-            reference,
-            {snapshot.id: snapshot for snapshot in vm.visible_snapshots()},
-            lambda one: one.name,
-            f"snapshot of {vm.name} called",
-            f"novacron vm snapshots {vm.name}",
-        )
+        return find_snapshot(vm, reference)
 
     async def create(self, request: TakeSnapshot, caller: str) -> Task:
         """Queue a task that creates a snapshot, with memory if requested. Raises VmError."""

@@ -26,6 +26,7 @@ from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.devices.registry import cdrom_drives
 from novacron.vm.devices.seed import cloud_init_seed_disk
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
+from novacron.vm.pci_layout import PciLayout
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.machine_types import for_chipset
 from novacron.vm.settings import ABSENT_UUIDS, SETTINGS
@@ -91,6 +92,7 @@ def build_vm(
         initrd=initrd.id if initrd else None,
         disks=tuple(disks),
         nics=(_build_first_nic(request),),
+        pci_layout=_inherited_layout(image, request.chipset),
         image=(image or iso or kernel).name if image or iso or kernel else None,  # type: ignore[union-attr]
         ssh_keys=tuple(key for text in request.ssh_keys for key in read_ssh_key(text)),
         user_data=user_data_for(request.os, request.user_data),
@@ -98,6 +100,12 @@ def build_vm(
     _check_maxima(vm, settings)
     vm = with_chosen_rings(vm)
     return inventory.with_current_names(vm.with_new_generation_id())
+
+
+def _inherited_layout(image: Image | None, chipset: str) -> PciLayout | None:
+    """Return the NICs' places in the VM that *image* was, by which its guest has named them."""
+    layout = image.pci_layout if image else None
+    return layout if layout and layout.chipset == chipset else None
 
 
 def outline_vm(request: CreateVm, image_bytes: int) -> Vm:

@@ -18,6 +18,7 @@ from novacron.orchestration.host.costs import (
 )
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.hooks import Replaced
+from novacron.orchestration.vms.image_hardware import notes_on_hardware, variables_from
 from novacron.orchestration.vms.lifetimes import lifetime_record
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.protection import check_no_import_writes, check_unprotected
@@ -34,6 +35,8 @@ from novacron.tasks.rollback import Trashed
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
 from novacron.vm.cloud_init.conflicts import notes_on_user_data
+from novacron.vm.devices import state_files
+from novacron.vm.devices.firmware import variables_file
 from novacron.vm.devices.registry import create_files, writable_disks
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.qemu.allowances import scaled_seconds
@@ -207,6 +210,10 @@ class VmProvisioner:
         context.progress("creating disks")
         # An image from another pool is copied, which can take hours.
         await self.create_vm_files(vm, progress=lambda _: context.renew_deadline())
+        root = vm.root_disk()
+        image = self._inventory.images[root.image] if root and root.image else None
+        if variables := await variables_from(self._pools, image, vm):
+            await state_files.write(self._pools, variables_file(vm), variables)
         if arguments.start:
             context.progress("starting the VM")
             await self._power.start(vm)
@@ -214,7 +221,7 @@ class VmProvisioner:
         vm = self._inventory.get(vm.id).model_copy(update=wanted)
         shown = summary(vm, self._power, "", self._hypervisor.accelerator_name)
         notes = [*notes_on_user_data(vm), *await notes_on_secure_boot(self._pools, vm)]
-        notes += notes_on_windows(vm)
+        notes += [*notes_on_windows(vm), *notes_on_hardware(vm, image)]
         if not vm.nics:
             notes.append("the VM has no NIC, because its project has no network")
         if arguments.note:

@@ -167,6 +167,8 @@ RULES: dict[str, Rule] = {
     "trash.restore": Rule(Role.OPERATOR, changes=True),
     "trash.purge": Rule(Role.OPERATOR, changes=True),
     "image.read": Rule(Role.VIEWER),
+    # Whoever can read the image can read the VM's disk, so this must need no less than vm.export.
+    "image.create": Rule(Role.OPERATOR, changes=True),
     "image.import": Rule(Role.OPERATOR, changes=True),
     "pool.add": Rule(Role.ADMIN, changes=True),
     "pool.add_shared": Rule(Role.ADMIN, changes=True),

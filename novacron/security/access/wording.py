@@ -69,6 +69,7 @@ ACTIVITIES: Final = {
     "group.unmap": "taking a group's role away",
     "health.read": "reading a node's health",
     "image.delete": "deleting an image",
+    "image.create": "creating an image from a VM",
     "image.import": "importing an image",
     "image.read": "reading images",
     "join_token.create": "creating a join token",

@@ -566,14 +566,27 @@ class PoolDriver(PoolStorage, ABC):
     @contextlib.asynccontextmanager
     async def as_qcow2(self, name: str) -> AsyncIterator[Path]:
         """Yield a temporary, compressed, standalone qcow2 copy of an idle disk volume."""
-        async with self.mapped(name), self._converted(name) as path:
+        async with self.mapped(name), self._converted(name, self.pool, compressed=True) as path:
             yield path
 
     @contextlib.asynccontextmanager
-    async def _converted(self, name: str) -> AsyncIterator[Path]:
+    async def flattened(self, name: str, pool: Pool, progress: Progress) -> AsyncIterator[Path]:
+        """Like :meth:`as_qcow2`, but uncompressed and staged in *pool*, which may publish it."""
+        async with contextlib.AsyncExitStack() as stack:
+            # The volume may be merged during the block.
+            async with self.mapped(name):
+                copy = self._converted(name, pool, compressed=False, progress=progress)
+                path = await stack.enter_async_context(copy)
+            yield path
+
+    @contextlib.asynccontextmanager
+    async def _converted(
+        self, name: str, pool: Pool, *, compressed: bool, progress: Progress | None = None
+    ) -> AsyncIterator[Path]:
         source, needed = await self._copy_source(name)
-        path, format = self.pool.new_temp_path(), self.blockdev(name)["driver"]
-        await self._pools.require_space(self.pool, needed, "a compressed copy of a disk")
+        path, format = pool.new_temp_path(), self.blockdev(name)["driver"]
+        what = f"a {'compressed ' * compressed}copy of a disk"
+        await self._pools.require_space(pool, needed, what)
         try:
             if sandbox := await self.sandbox(name, path):
                 await trio.Path(path).touch(0o600)  # A sandbox allows only files that exist.
@@ -582,8 +595,9 @@ class PoolDriver(PoolStorage, ABC):
                     source,
                     path,
                     format=format,
-                    compressed=True,
+                    compressed=compressed,
                     what="copy a disk",
+                    progress=progress,
                     sandbox=sandbox,
                 )
             yield path
@@ -637,6 +651,11 @@ class PoolDriver(PoolStorage, ABC):
     @abstractmethod
     async def read_file(self, name: str) -> bytes:
         """Read a small state file, such as UEFI variables. Raises VmNotFoundError."""
+
+    async def read_range(self, name: str, offset: int, length: int) -> bytes:
+        """Read a small part of an image's stored bytes. Raises VmNotFoundError."""
+        with await self.open_file(name) as file, files.translate_pool_os_errors(self.pool):
+            return await trio.to_thread.run_sync(os.pread, file.fileno(), length, offset)
 
     async def read_settled_file(self, name: str) -> bytes | None:
         """Read a state file that a running QEMU may be writing; None if it changed meanwhile."""

@@ -49,7 +49,7 @@ _REFUSING = {
         vm.create vm.clone image.import network.create project.create user.add site.add site.join
         token.create account.token.create join_token.create transfer.start replica.clone
         backup.create backup.restore backup.restore_all alert.receiver.add trash.restore
-        source.add source.import""",
+        source.add source.import image.create""",
     "changes no configuration": """
         vm.pause vm.resume vm.exec vm.recover vm.name.release backup.attach backup.detach
         backup.give backup.verify backup.target.prune backup.target.unlock pool.check alert.test

@@ -396,6 +396,9 @@ async def vms(call: Rest) -> None:
     await call("cluster.usage.list")
     await call.task("vm.snapshot.delete", vm="web", snapshot="before")
     await call.task("vm.clone", vm="web", name="web-2", start=False)
+    await call.task("image.create", vm="web-2", name="template")
+    assert (await call("image.read", image="template"))["defaults"]["firmware"] == "bios"
+    await call("image.delete", image="template")
     await call.task("vm.delete", vm="web-2")
     await call.task("vm.stop", vm="web")
     await call("vm.exec", vm="web", command=["echo", "hello"])

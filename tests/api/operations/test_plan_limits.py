@@ -27,7 +27,8 @@ WITHOUT_A_PLAN = {
     "takes back only what its task has done so far": "task.cancel",
     "only adds": """
         backup.create backup.target.add image.import network.create node.join pool.add pool.grow
-        pool.adopt pool.accept project.create replica.clone site.add site.join vm.clone""",
+        pool.adopt pool.accept project.create replica.clone site.add site.join vm.clone
+        image.create""",
     "is refused while a VM uses the image": "image.delete cluster.image.delete",
     "changes only the guest, or the pace of work": """
         vm.exec vm.import.limit backup.attach backup.detach""",

@@ -518,3 +518,32 @@ def test_the_loss_of_a_node_in_mid_apply_leaves_no_duplicate(cluster, new_worksp
         view = show(cluster, name.partition(".")[2])
         assert view["id"] == values["id"]
         assert "data" in [one["name"] for one in view["disks"]]
+
+
+def test_a_vm_keeps_the_hardware_of_an_image_from_a_vm_unless_it_has_its_own(cluster, tofu):
+    hardware = {"cpus": 2, "max_cpus": 4, "memory": "96M", "secure_boot": True, "clock": "local"}
+    origin = {"name": "golden", "purge_trash": True, "vm": "${novacron_vm.gold.id}"}
+    template = vm("gold", **hardware) + block('resource "novacron_image" "golden"', origin)
+    image = {"image": "${novacron_image.golden.id}", "memory": None}
+    heir = vm("heir", **image)
+    tofu.apply(template + heir)
+    # This one is planned while the image exists, and on a node that has to fetch it.
+    elsewhere = NAMES[NAMES.index(show(cluster, "gold")["node"]) - 1]
+    own = {"cpus": 1, "secure_boot": False, "clock": "auto", "initial_node": elsewhere}
+    tofu.apply(template + heir + vm("rebel", **image, **own))
+    fields = ("cpus", "max_cpus", "memory_bytes", "firmware", "secure_boot", "clock")
+    assert [show(cluster, "heir")[one] for one in fields] == [2, 4, 96 * MIB, "uefi", True, "local"]
+    assert [show(cluster, "rebel")[one] for one in fields] == [
+        1,
+        4,
+        96 * MIB,
+        "uefi",
+        False,
+        "auto",
+    ]
+    tofu.apply(template)
+    cluster.first.run("vm", "snapshot", "gold", "clean")
+    changed = block('resource "novacron_image" "golden"', origin | {"snapshot": "clean"})
+    tofu.apply(vm("gold", **hardware) + changed)
+    assert cluster.first.ask("cluster/images/golden")["source"] == "VM gold, snapshot clean"
+    tofu.destroy()

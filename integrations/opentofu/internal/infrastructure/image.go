@@ -58,8 +58,9 @@ func webAddress(text string) string {
 func (image) Schema(ctx context.Context, _ resource.SchemaRequest, resp *resource.SchemaResponse) {
 	name := matching(`[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?`, "use up to 63 letters, digits, dots and -, and give the project in project")
 	notEmpty := []validator.String{stringvalidator.LengthAtLeast(1)}
+	ofVM := append(slices.Clone(notEmpty), stringvalidator.AlsoRequires(path.MatchRoot("vm")))
 	resp.Schema = schema.Schema{
-		Description: "A disk image, ISO or kernel, from a URL, the catalog or a local file; an imported one needs none of them. Other content replaces the image. Import it by its name, full name, id or SHA-256.",
+		Description: "A disk image, ISO or kernel, from a URL, the catalog, a local file or a VM; an imported one needs none of them. Other content replaces the image. Import it by its name, full name, id or SHA-256.",
 		Blocks:      map[string]schema.Block{"timeouts": frame.TimeoutsBlock(ctx)},
 		Attributes: withIdentity("image", name, map[string]schema.Attribute{
 			"url": schema.StringAttribute{
@@ -73,6 +74,18 @@ func (image) Schema(ctx context.Context, _ resource.SchemaRequest, resp *resourc
 			"file": schema.StringAttribute{
 				Optional: true, Computed: true,
 				Description: "A file on the machine that runs OpenTofu, which is uploaded. Each plan reads it, and other content replaces the image.",
+			},
+			"vm": schema.StringAttribute{
+				Optional: true, Validators: notEmpty,
+				Description: "The name or id of a VM whose disk is copied. Its hardware becomes the default of new VMs. Another VM replaces the image; what this one writes later changes nothing.",
+			},
+			"snapshot": schema.StringAttribute{
+				Optional: true, Validators: ofVM,
+				Description: "The snapshot of `vm` to copy. A change replaces the image. Omitted: the VM as it is at the apply.",
+			},
+			"disk": schema.StringAttribute{
+				Optional: true, Validators: ofVM,
+				Description: "The disk of `vm` to copy. A change replaces the image. Omitted: the one that it boots from.",
 			},
 			"checksum": schema.StringAttribute{
 				Optional: true, Computed: true, Sensitive: true, Validators: check(checksumFault).all(),
@@ -90,7 +103,7 @@ func (image) Schema(ctx context.Context, _ resource.SchemaRequest, resp *resourc
 			"file_sha256": schema.StringAttribute{Computed: true, Description: "The SHA-256 of `file` when it was uploaded."},
 			"sha256":      schema.StringAttribute{Computed: true, Description: "The SHA-256 of the stored image, after any unpacking and conversion."},
 			"size_bytes":  schema.Int64Attribute{Computed: true, Description: "Its size as a guest sees it."},
-			"source":      schema.StringAttribute{Computed: true, Description: "The file name or URL that it came from, without credentials."},
+			"source":      schema.StringAttribute{Computed: true, Description: "The file name or URL that it came from, without credentials; or the VM."},
 		}),
 	}
 }
@@ -98,9 +111,12 @@ func (image) Schema(ctx context.Context, _ resource.SchemaRequest, resp *resourc
 func (image) ValidateConfig(ctx context.Context, req resource.ValidateConfigRequest, resp *resource.ValidateConfigResponse) {
 	var m imageModel
 	resp.Diagnostics.Append(req.Config.Get(ctx, &m)...)
-	origins := slices.DeleteFunc([]types.String{m.URL, m.Catalog, m.File}, func(text types.String) bool { return text.ValueString() == "" })
+	origins := slices.DeleteFunc([]types.String{m.URL, m.Catalog, m.File, m.VM}, func(text types.String) bool { return text.ValueString() == "" })
 	if len(origins) > 1 {
-		resp.Diagnostics.AddError("An image has one origin", "Set only one of url, catalog and file.")
+		resp.Diagnostics.AddError("An image has one origin", "Set only one of url, catalog, file and vm.")
+	}
+	if isGiven(m.VM) && (m.Checksum.ValueString() != "" || (isSet(m.Kind) && !strings.EqualFold(m.Kind.ValueString(), "disk"))) {
+		resp.Diagnostics.AddError("An image from a VM is a new disk image", "Omit checksum and kind.")
 	}
 }
 
@@ -143,7 +159,12 @@ func (r image) Create(ctx context.Context, req resource.CreateRequest, resp *res
 		return
 	}
 	if err = plan.hash(); err == nil {
-		err = adopt(run, name, func() error { return plan.send(ctx, c, name) })
+		err = adopt(run, name, func() error {
+			if isGiven(plan.VM) {
+				return plan.copyVM(ctx, c, name, &resp.Diagnostics)
+			}
+			return plan.send(ctx, c, name)
+		})
 	}
 	if frame.Failed(&resp.Diagnostics, err, "Cannot create image %s", name) && !client.IsInDoubt(err) {
 		return
@@ -219,7 +240,10 @@ func (r image) Read(ctx context.Context, req resource.ReadRequest, resp *resourc
 	if err == nil && found.SHA256 != state.SHA256.ValueString() {
 		// It is being imported, or someone has put other content under its name.
 		state.Pool, state.Source = types.StringNull(), types.StringNull()
-		state.origin, err = unrecordedOrigin(ctx, c, found)
+		wasFromVM := isGiven(state.VM)
+		if state.origin, err = unrecordedOrigin(ctx, c, found); wasFromVM {
+			state.Checksum = types.StringNull() // Unlike an imported image, it is not the configured one.
+		}
 	}
 	if !frame.Failed(&resp.Diagnostics, err, "Cannot read image %s", state.ID.ValueString()) {
 		state.take(found)

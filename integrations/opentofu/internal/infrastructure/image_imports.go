@@ -26,7 +26,7 @@ import (
 type Import struct {
 	Name, URL, File, FileSHA256, Checksum, Kind, Pool string
 	Timeout                                           time.Duration
-	isUnknown                                         bool
+	isUnknown, isFromVM                               bool
 }
 
 func noteImport(ctx context.Context, run *plans.Run, name string, config imageModel, wanted origin, diagnostics *diag.Diagnostics) {
@@ -39,6 +39,7 @@ func noteImport(ctx context.Context, run *plans.Run, name string, config imageMo
 	for _, value := range []types.String{wanted.URL, wanted.Catalog, wanted.File, wanted.Checksum, config.Kind, config.Pool} {
 		one.isUnknown = one.isUnknown || value.IsUnknown()
 	}
+	one.isFromVM = isGiven(wanted.VM)
 	if name != "" {
 		run.PlannedImports.Store(strings.ToLower(name), one)
 	}
@@ -52,6 +53,8 @@ func PlannedImports(ctx context.Context, run *plans.Run, v *plans.Verdict, isNee
 		one := value.(Import)
 		if v.Refusal != nil || !isNeeded(one.Name) {
 			continue
+		} else if one.isFromVM {
+			v.Unknown = append(v.Unknown, "the VM may be destroyed before image "+one.Name+" is created. To be sure of the image, "+remedy)
 		} else if one.isUnknown {
 			v.Unknown = append(v.Unknown, "the VM is destroyed before the apply knows the origin of image "+one.Name+". To have it checked, "+remedy)
 		} else if refusal := run.AskNow(ctx, importStep(trialName(one.Name), one.File)).Refusal; refusal == nil {

@@ -33,6 +33,9 @@ type origin struct {
 	URL        types.String `tfsdk:"url"`
 	Catalog    types.String `tfsdk:"catalog"`
 	File       types.String `tfsdk:"file"`
+	VM         types.String `tfsdk:"vm"`
+	Snapshot   types.String `tfsdk:"snapshot"`
+	Disk       types.String `tfsdk:"disk"`
 	Checksum   types.String `tfsdk:"checksum"`
 	FileSHA256 types.String `tfsdk:"file_sha256"`
 }
@@ -40,7 +43,17 @@ type origin struct {
 // isGiven is false also for the empty text that a generated configuration copies from the state.
 func isGiven(text types.String) bool { return text.IsUnknown() || text.ValueString() != "" }
 
-func (o origin) isEmpty() bool { return !isGiven(o.URL) && !isGiven(o.Catalog) && !isGiven(o.File) }
+func (o origin) isEmpty() bool {
+	return !isGiven(o.URL) && !isGiven(o.Catalog) && !isGiven(o.File) && !isGiven(o.VM)
+}
+
+// isSameVM says whether both are the same disk of the same VM or snapshot, or neither is of a VM.
+func (o origin) isSameVM(other origin) bool {
+	isSame := func(a, b types.String) bool {
+		return !a.IsUnknown() && strings.EqualFold(a.ValueString(), b.ValueString())
+	}
+	return isSame(o.VM, other.VM) && isSame(o.Snapshot, other.Snapshot) && isSame(o.Disk, other.Disk)
+}
 
 func unrecordedOrigin(ctx context.Context, c *client.Client, found api.ClusterImage) (origin, error) {
 	guess := origin{URL: unrecorded, Catalog: unrecorded, File: unrecorded, Checksum: unrecorded}
@@ -135,6 +148,9 @@ func recordIf(isSame bool) verdict {
 func (wanted origin) judge(state imageModel) verdict {
 	stored, content, source := state.origin, state.SHA256.ValueString(), state.Source.ValueString()
 	isImported := stored.Checksum.Equal(unrecorded)
+	if isGiven(wanted.VM) || isGiven(stored.VM) {
+		return recordIf(wanted.isSameVM(stored) || (isImported && isSet(wanted.VM) && strings.HasPrefix(source, "VM ")))
+	}
 	if wanted.URL.IsUnknown() || wanted.Catalog.IsUnknown() || wanted.FileSHA256.IsUnknown() {
 		return replace
 	}

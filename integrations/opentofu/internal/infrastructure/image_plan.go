@@ -38,7 +38,7 @@ func (r image) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, r
 	if !exists {
 		if wanted.isEmpty() {
 			resp.Diagnostics.AddError("Cannot create image "+config.Name.ValueString(),
-				"Only an image that was imported can do without its origin.\n\nWhat to do: set one of url, catalog and file.")
+				"Only an image that was imported can do without its origin.\n\nWhat to do: set one of url, catalog, file and vm.")
 		}
 		name := config.plannedName(ctx, r.session)
 		plan.origin = wanted
@@ -61,6 +61,7 @@ func (r image) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, r
 	if isAbsent && wanted.File.Equal(state.File) {
 		wanted.FileSHA256 = state.FileSHA256
 	}
+	plan.VM, plan.Snapshot, plan.Disk = wanted.VM, wanted.Snapshot, wanted.Disk
 	switch verdict := wanted.judge(state); {
 	case verdict == keep || wanted.isEmpty() || (isAbsent && state.File.Equal(unrecorded)):
 	case verdict == record:
@@ -70,7 +71,7 @@ func (r image) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, r
 	default:
 		plan.origin = wanted
 		// OpenTofu marks those of them that differ.
-		for _, name := range []string{"url", "catalog", "file", "checksum", "file_sha256"} {
+		for _, name := range []string{"url", "catalog", "file", "vm", "snapshot", "disk", "checksum", "file_sha256"} {
 			resp.RequiresReplace.Append(path.Root(name))
 		}
 	}

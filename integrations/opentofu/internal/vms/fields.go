@@ -48,7 +48,7 @@ var (
 
 	// origins are what a VM is made from.
 	origins = []field{
-		{name: "image", api: "image", kind: imageName, fixed: true, description: "Disk image to clone the root disk from, or a catalog name such as debian/13." + fixedNote},
+		{name: "image", api: "image", kind: imageName, fixed: true, description: "Disk image to clone the root disk from, or a catalog name such as debian/13. One that was created from a VM gives a new VM its hardware in place of the usual defaults." + fixedNote},
 		{name: "kernel", api: "kernel", kind: imageName, fixed: true, description: "Kernel to boot directly: an image of kind boot." + fixedNote},
 		{name: "initrd", api: "initrd", kind: imageName, fixed: true, description: "Initial RAM disk for the kernel: an image of kind boot." + fixedNote},
 		{name: "ssh_keys", api: "ssh_keys", kind: sshKeys, fixed: true, description: "SSH public keys that cloud-init installs." + fixedNote},

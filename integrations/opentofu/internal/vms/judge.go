@@ -189,6 +189,9 @@ func (c *change) restartAfter(verdict plans.Verdict) []plans.Step {
 // plannedReplacement is for the first of the two plans that OpenTofu makes of a changed origin.
 func (j *judge) plannedReplacement(ctx context.Context, state object) succession {
 	plan := planVM(j.config, nil, &memo{})
+	if j.imageMayGiveHardware(ctx, plan) {
+		leaveToImage(plan, j.config)
+	}
 	if checkNew(j.found, plan, j.config); j.found.HasError() || j.isClaimed(state) {
 		return succession{}
 	}

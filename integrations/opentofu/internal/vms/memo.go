@@ -27,8 +27,8 @@ type memo struct {
 	// ImpliedNetwork is that of the NIC that the VM has without a block.
 	ImpliedNetwork string `json:"implied_network,omitempty"`
 	ImpliedNIC     object `json:"implied_nic,omitempty"`
-	// Adopted are the attributes whose value an import or an administrator has brought, and that the
-	// configuration has not set since. It cannot take them back by omitting them.
+	// Adopted are the attributes whose value an import, an image or an administrator has brought, and
+	// that the configuration has not set since. It cannot take them back by omitting them.
 	Adopted []string `json:"adopted,omitempty"`
 	// Shared has the names that a short one has meant, which may be another project's: those of
 	// the images by their attributes, and those of the networks by the NICs' MAC addresses.

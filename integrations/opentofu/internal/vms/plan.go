@@ -31,6 +31,9 @@ func (v vmResource) ModifyPlan(ctx context.Context, req resource.ModifyPlanReque
 	changed := changedOrigins(plan, state, memo)
 	switch {
 	case state == nil:
+		if j.imageMayGiveHardware(ctx, plan) {
+			leaveToImage(plan, config)
+		}
 		if checkNew(&resp.Diagnostics, plan, config); !resp.Diagnostics.HasError() {
 			next = j.creation(ctx, plan, loadSuccession(ctx, req.Private))
 		}

@@ -118,6 +118,7 @@ func (v vmResource) Create(ctx context.Context, req resource.CreateRequest, resp
 	frame.Failed(&resp.Diagnostics, err, "Cannot create VM %s", plan["name"])
 	if r.id != "" {
 		r.memo.Applied = fingerprint(vmOf(req.Config.Raw))
+		r.memo.adoptFromImage(plan, state, vmOf(req.Config.Raw))
 		r.store(ctx, state, &resp.State, resp.Private, &resp.Diagnostics)
 	}
 }

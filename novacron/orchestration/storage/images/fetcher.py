@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import secrets
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -10,6 +11,7 @@ from typing import BinaryIO, Final, TypeVar
 
 import trio
 
+from novacron.cluster.state.errors import StateError
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.orchestration.frame.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.frame.peers import Node, Peers
@@ -146,6 +148,21 @@ class ImageFetcher:
         return {
             key: (await self._find_image_copies(*key))[0].image for key in _named_images(request)
         }
+
+    async def with_image_defaults(self, request: CreateVm) -> CreateVm:
+        """Fill in the hardware of a new VM's image, if it has any. Raises VmError.
+
+        Without a quorum, only a node that has the image may know that hardware.
+        """
+        if not request.image or is_catalog_name(request.image):
+            return request
+        images = [copy.image for copy in await self._find_image_copies(request.image, "disk")]
+        if not any(image.pool for image in images):  # Host reports are ahead of the local replica.
+            with contextlib.suppress(StateError):
+                files = (await self._locator.read(images[0].sha256)).files
+                images += [file.image for file in files.values()]
+        defaults = next(filter(None, (image.defaults for image in images)), None)
+        return request.with_defaults(defaults) if defaults else request
 
     async def root_disk_bytes(self, request: CreateVm) -> int:
         """Return the size of the disk in a new VM's image; 0 without one, or if it is unknown yet."""

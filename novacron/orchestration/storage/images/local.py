@@ -7,7 +7,7 @@ import re
 from collections.abc import AsyncIterable, Callable, Sequence
 from contextlib import nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, cast
 
 import trio
 
@@ -17,6 +17,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.storage.images.names import ClusterImageNames
 from novacron.orchestration.storage.images.requests import ImportImage, ListImages
 from novacron.orchestration.storage.images.users import is_user_in
+from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.parsing.project_names import DEFAULT_PROJECT, full_name, project_of
 from novacron.tasks import conditions
 from novacron.tasks.queue import Task, TaskContext
@@ -48,7 +49,7 @@ MAX_DOWNLOAD_ATTEMPTS = 3
 CHECKSUM_TIMEOUT_SECONDS = 20.0  # below the API's limit for a request
 
 
-class _NewImage(TaskArguments):
+class NewImage(TaskArguments):
     id: str
     name: str = ""
     kind: Kind | None = None
@@ -71,7 +72,7 @@ class _Upload(Stored):
     size_bytes: int
 
 
-class ImportTask(_NewImage):
+class ImportTask(NewImage):
     KIND = "image.import"
     TRAITS = Traits(
         resource=Resource("image", id_at="", makes="image"),
@@ -86,7 +87,7 @@ class ImportTask(_NewImage):
     received: _Upload
 
 
-class FetchTask(_NewImage):
+class FetchTask(NewImage):
     KIND = "image.fetch"
     TRAITS = Traits(
         resource=Resource("image", id_at="", makes="image"),
@@ -354,7 +355,7 @@ class Images:
         return task.model_copy(update={"arguments": task.arguments | scrubbed})
 
     async def _import_uploaded_image(self, context: TaskContext, task: ImportTask) -> None:
-        await self._verify_and_store_image(context, task, Received(**task.received.model_dump()))
+        await self.store(context, task, Received(**task.received.model_dump()))
 
     async def _download_and_import_image(self, context: TaskContext, task: FetchTask) -> None:
         if task.needs_credentials and context.task.id not in self._secret_urls_by_task:
@@ -378,11 +379,12 @@ class Images:
             progress=lambda done, total: context.progress("downloading", done, total, "bytes"),
         )
         self._secret_urls_by_task.pop(context.task.id, None)
-        await self._verify_and_store_image(context, task, received)
+        await self.store(context, task, received)
 
-    async def _verify_and_store_image(
-        self, context: TaskContext, task: _NewImage, received: Received
+    async def store(
+        self, context: TaskContext, task: NewImage, received: Received, notes: Sequence[str] = ()
     ) -> None:
+        """Verify a file, make it an image, and commit the task with *notes* as its warning."""
         context.progress("verifying the image")
         async with self._pools.changing(self._pools.get(received.pool)):
             await context.record_undo(RemoveImage(id=task.id, pool=received.pool))
@@ -400,14 +402,14 @@ class Images:
         known = await self._names.find_duplicate(image)
         if known and await self._is_spare_copy(image, known):
             await self._remove(RemoveImage(id=task.id, pool=received.pool))
-            await context.commit(result=_image_task_result(known))
+            await context.commit(result=_image_task_result(known, notes))
             return
         async with (
             self._names.claimed(image, exact=bool(task.name)) as image,
             nullcontext() if task.is_copy else self._projects.reserving_image(image),
         ):
             await context.commit(
-                self._inventory.image_to_record(image), result=_image_task_result(image)
+                self._inventory.image_to_record(image), result=_image_task_result(image, notes)
             )
             self._inventory.cache_image(image)
 
@@ -428,7 +430,7 @@ def _volume_of(image: Image) -> Volume:
 
 
 def image_view(image: Image) -> responses.ImageFile:
-    return {
+    view: responses.ImageFile = {
         "id": image.id,
         "name": image.name,
         "project": project_of(image.name),
@@ -441,10 +443,13 @@ def image_view(image: Image) -> responses.ImageFile:
         "created_at": image.created_at,
         "source": image.source,
     }
+    if image.defaults is not None:
+        view["defaults"] = cast("responses.ImageDefaults", image.defaults.model_dump())
+    return view
 
 
-def _image_task_result(image: Image) -> JsonObject:
-    return {"id": image.id, "name": image.name, "sha256": image.sha256}
+def _image_task_result(image: Image, notes: Sequence[str]) -> JsonObject:
+    return {"id": image.id, "name": image.name, "sha256": image.sha256, **as_warning(notes)}
 
 
 def _check_image_unused(image: Image, users: Sequence[str]) -> None:

@@ -51,6 +51,13 @@ class ClusterImageNames:
             if image.name.lower() == name.lower() and not self._was_imported_elsewhere(image, pool):
                 raise _name_taken_locally_error(image)
 
+    async def check_unused(self, name: str) -> None:
+        """Raise VmConflictError if any known image has this name, before a long copy is made."""
+        await self._locator.load()
+        for copy in self._locator.copies():
+            if copy.image.name.lower() == name.lower():
+                raise _name_taken_locally_error(copy.image)
+
     async def find_duplicate(self, image: Image) -> Image | None:
         """Return the identical image that another node imported into the same shared pool."""
         for known in list(self._inventory.images.values()):

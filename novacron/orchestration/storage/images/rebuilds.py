@@ -17,6 +17,11 @@ from novacron.orchestration.host.unfinished_disks import check_may_run
 from novacron.orchestration.storage.images.fetcher import IMAGE_FIELDS, ImageFetcher
 from novacron.orchestration.storage.images.requests import RebuildVm
 from novacron.orchestration.storage.root_swaps import RootSwaps, System, root_of, with_system
+from novacron.orchestration.vms.image_hardware import (
+    check_rebuild_boots,
+    notes_on_hardware,
+    variables_from,
+)
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.windows_setup import (
@@ -126,11 +131,13 @@ class Rebuilds:
         # An image from the catalog is missing among *images*.
         what = f"cannot rebuild {vm.name}"
         check_takes_password(what, request.password, vm.os, has_image=bool(named.image))
+        check_rebuild_boots(vm, images.get("image"))
         system = _new_system(vm, request, images, await self._new_build(vm))
         system = await self._for_windows(vm, system, has_password=bool(request.password))
         await self._swaps.check(vm, system, images=[*images.values()])
         await self._require_room(vm, system.root)
-        return self._swaps.describe(vm, system)._replace(notes=_notes(vm, system), unknown=unknown)
+        notes = _notes(vm, system, images)
+        return self._swaps.describe(vm, system)._replace(notes=notes, unknown=unknown)
 
     async def _new_build(self, vm: Vm) -> str:
         """Return ``Disk.build``, or nothing if that would bar *vm* from an older node or site.
@@ -210,6 +217,7 @@ class Rebuilds:
         build = await self._new_build(vm)
         vm = self._inventory.get(vm.id)
         self._check_allowed(vm, request)
+        check_rebuild_boots(vm, images.get("image"))
         system = _new_system(vm, request, images, build)
         system = await self._for_windows(vm, system, has_password=bool(arguments.password))
         if arguments.password is not None:
@@ -221,7 +229,8 @@ class Rebuilds:
             system,
             create_disk=partial(self._create_disk, context, system.root, images.get("image")),
             shutdown_seconds=request.timeout,
-            notes=_notes(vm, system),
+            notes=_notes(vm, system, images),
+            variables=await variables_from(self._pools, images.get("image"), vm),
         )
 
     async def _fetch_images(self, context: TaskContext, named: CreateVm) -> Images:
@@ -250,9 +259,10 @@ class Rebuilds:
         await driver.create_disk_from_image(root.file, image, root.size_bytes, report)
 
 
-def _notes(vm: Vm, system: System) -> list[str]:
+def _notes(vm: Vm, system: System, images: Images) -> list[str]:
     notes = [*notes_on_user_data(vm.with_provisioning(system.provisioning))]
     notes += notes_on_windows(with_system(vm, system))
+    notes += notes_on_hardware(vm, images.get("image"))
     if system.provisioning.has_seed and not system.root.build:
         notes.append(
             "the VM keeps its cloud-init instance id, because a node or paired site may run an older "

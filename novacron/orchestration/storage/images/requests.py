@@ -77,6 +77,19 @@ class RebuildVm(OfVm):
     )
 
 
+class CreateImage(OfVm):
+    """An image to create from a disk of a VM."""
+
+    name: FullName = Field(description="The image's name.")
+    snapshot: Reference | None = Field(
+        None, description="The snapshot to copy. Null: the VM as it is now."
+    )
+    disk: Reference | None = Field(
+        None, description="The name of the disk to copy. Null: the one that the VM boots from."
+    )
+    pool: Reference = Field("local", description="Storage pool for the image.")
+
+
 class SendImage(Request):
     """Upload an image."""
 

@@ -14,6 +14,7 @@ from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.storage.archive_imports import VmImports
 from novacron.orchestration.storage.images.cdroms import Cdroms
 from novacron.orchestration.storage.images.fetcher import ImageFetcher
+from novacron.orchestration.storage.images.from_vms import VmTemplates
 from novacron.orchestration.storage.images.local import FetchTask, Images
 from novacron.orchestration.storage.images.locator import ImageLocator
 from novacron.orchestration.storage.images.names import ClusterImageNames
@@ -46,6 +47,7 @@ class ImageServices(FeatureServices):
         self.cdroms = Cdroms(host, vms.overlays, self.fetcher)
         swaps = RootSwaps(host, vms.overlays, vms.trash_store)
         self.rebuilds = Rebuilds(host, vms.overlays, swaps, self.fetcher)
+        self.templates = VmTemplates(host, vms.overlays, self.images, names)
         self.imports = VmImports(host, names, context.hooks)
 
     async def open(self) -> None:

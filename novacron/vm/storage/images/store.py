@@ -12,6 +12,7 @@ from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image
 from novacron.vm.storage.drivers import pool_driver
+from novacron.vm.storage.images import trailer
 from novacron.vm.storage.images.checksum import sha256_of, sha512_of
 from novacron.vm.storage.images.formats import Kind
 from novacron.vm.storage.images.incoming import Progress, Received, StepProgress
@@ -71,6 +72,9 @@ async def accept(
             created_at=clock.wall(),
             source=received.source,
         )
+        if found.format == "qcow2":
+            hardware = await trio.to_thread.run_sync(trailer.read, received.path, received.name)
+            image = image.model_copy(update=dict(hardware or ()))
         ending = SUFFIXES[found.format] if found.kind == "disk" else f".{found.kind}"
         image = image.model_copy(update={"file": image.id + ending})
         await pool_driver(pools, pool).publish(received.path, image_file(image), written=False)

@@ -324,6 +324,9 @@ class LvmStorage(Qcow2Driver):
     async def read_file(self, name: str) -> bytes:
         return await stored_files.read_small(self._group, await self._get(name))
 
+    async def read_range(self, name: str, offset: int, length: int) -> bytes:
+        return await stored_files.read_small(self._group, await self._get(name), offset, length)
+
     async def write_file(self, name: str, content: bytes) -> None:
         await self._require_present()
         await stored_files.write_small(self._group, name, content)

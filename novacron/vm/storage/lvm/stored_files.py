@@ -77,13 +77,16 @@ def node_of(device: Device, format: str) -> dict[str, Any]:
     return node if format == "raw" else {"driver": format, "file": node, "backing": None}
 
 
-async def read_small(group: Group, lv: Lv) -> bytes:
+async def read_small(group: Group, lv: Lv, offset: int = 0, length: int | None = None) -> bytes:
+    """Read a small file, or a small part of any."""
+
     def read_content(device: int) -> bytes:
         if (extent := _read_extent(device, lv)) is None:
             raise _broken_error(group, lv)
-        if extent[1] > MAX_SMALL_BYTES:
-            raise _broken_error(group, lv, f"{extent[1]} bytes are too many for a state file")
-        return direct_io.read(device, extent[1], extent[0])
+        count = extent[1] if length is None else max(0, min(length, extent[1] - offset))
+        if count > MAX_SMALL_BYTES:
+            raise _broken_error(group, lv, f"{count} bytes are too many for a state file")
+        return direct_io.read(device, count, extent[0] + offset)
 
     async with group.opened([lv]):
         return await group.read(lv, read_content)

@@ -464,6 +464,10 @@ class RbdDriver(PoolDriver):
         size_bytes = await self._call("size", entry.image, entry.snapshot)
         return bytes(await self._call("read", entry.image, entry.snapshot, 0, size_bytes))
 
+    async def read_range(self, name: str, offset: int, length: int) -> bytes:
+        entry = await self._get(name)
+        return bytes(await self._call("read", entry.image, entry.snapshot, offset, length))
+
     async def read_settled_file(self, name: str) -> bytes:
         """A state file is one RADOS object, which is read whole."""
         return await self.read_file(name)

@@ -31,6 +31,7 @@ const TASKS = {
   "cluster.scrub": "Erasing unencrypted secrets from etcd's files on %",
   "cluster.shutdown": "Shutting down the cluster",
   "cluster.test": "Testing the cluster",
+  "image.create": "Creating image % from a VM",
   "image.fetch": "Downloading image %",
   "image.import": "Importing image %",
   "ml.train": "Training model %",

@@ -16,6 +16,7 @@ import { allows, defaultPool, imageChoice, loadProjects, projectNames, projectOf
 import { quotaLeft } from "./quota.js";
 import { mapFields } from "./site-protection-forms.js";
 import { spaceWarning } from "./space-costs.js";
+import { chosenDefaults, describeDefaults, followImage } from "./templates.js";
 import { defaultNetwork, installerDiskBytes, parseDiskSize } from "./vm-defaults.js";
 import { autostartField, placementFields, protectCheckbox, withoutUnchanged } from "./vm-policies.js";
 import { actionButton, badge, button, errorBanner, facts, note, row, warning } from "./widgets.js";
@@ -179,6 +180,7 @@ export async function createVm(chosen) {
   });
   const lines = (text) => text.split(/\s*\n\s*/);
   const usualNetwork = () => defaultNetwork(networks, choices(), owner);
+  const hardwareBox = h("div", { role: "status", class: "verdict" });
   const natBox = h("div", { role: "status", class: "verdict" });
   const withNamedOwners = (entered) => (!user.project && projectOf(entered.name).toLowerCase() !== project ? withOwners(entered, images) : entered);
   const verdict = failoverVerdict(pools, (form) => {
@@ -194,6 +196,7 @@ export async function createVm(chosen) {
     !images.length && warning(`No images are stored yet. ${downloads.length ? "Choose a download, or add" : "Add"} one under `, h("a", { href: "#/images", onclick: () => form.parentElement.close() }, "Images"), "."),
     ofOwner(() => !choices().length && warning(`Project ${owner} has no network, so the VM gets no NIC. An administrator can create or share one.`)),
     pair(vmName, select("Image", "image", [...ofKind("disk"), ...downloads], first), select("ISO", "iso", ofKind("iso"), first)),
+    hardwareBox,
     resourceFields({ cpus: 1, memory_bytes: 1024 ** 3 }, field("Disk size", "disk_bytes", { parse: parseDiskSize }), osField()),
     ofOwner(() => hasNetworks() && pair(select("Network", "network", choices(), usualNetwork()), addressField("IP addresses", "ips"))),
     natBox,
@@ -231,6 +234,7 @@ export async function createVm(chosen) {
     if (ips || network2 || (network && !isImplied)) {
       wanted.nics = [{ network, ips }, ...(network2 ? [{ network: network2, ips: ips2 }] : [])];
     }
+    if (chosenDefaults(form, images)) wanted.os ??= "linux";
     // Omit the default: a node of an older release may not know the setting.
     if (wanted.on_node_loss === "wait") delete wanted.on_node_loss;
     const response = await post(`${nodePrefix(node)}/vms`, wanted).catch(withPageRemedy);
@@ -242,10 +246,13 @@ export async function createVm(chosen) {
     const { image, iso, extra_isos, os, disk_bytes } = form.elements;
     const size = installerDiskBytes({ image: image.value, iso: iso.value, extra_isos: extra_isos.value, os: os.value });
     disk_bytes.placeholder = size ? bytes(size) : image.value ? "The image's" : "None";
+    const defaults = chosenDefaults(form, images);
+    update(hardwareBox, defaults ? note(`The image's hardware, unless you choose other: ${describeDefaults(defaults)}.`) : []);
     update(natBox, natWarning(form, networks, choices()));
   }
   form.parentElement.classList.add("wide");
   clearPreselection(form);
+  followImage(form, images);
   verdict.watch(form);
   for (const kind of ["input", "change"]) form.addEventListener(kind, showEffects);
   showEffects();

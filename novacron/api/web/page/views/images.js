@@ -10,6 +10,7 @@ import { poolChoices, poolForIsos } from "../parts/pool-choices.js";
 import { allows, defaultPool, isShared, sharedRemark, shortName, targetProject } from "../parts/projects.js";
 import { createVm } from "../parts/vm-forms.js";
 import { listColumn, Listing } from "../parts/table.js";
+import { describeDefaults } from "../parts/templates.js";
 import { actionButton, note, usageBar } from "../parts/widgets.js";
 
 const KINDS = { disk: "Disk", iso: "ISO", boot: "Kernel or initrd" };
@@ -80,7 +81,7 @@ const COLUMNS = [
     title: "Name",
     long: true,
     value: (image) => shortName(image.reference),
-    cell: (image) => [shortName(image.reference), note(image.source !== shortName(image.name) && image.source), note(sharedRemark(image))],
+    cell: (image) => [shortName(image.reference), note(image.source !== shortName(image.name) && image.source), note(image.defaults && describeDefaults(image.defaults)), note(sharedRemark(image))],
   },
   { title: "Kind", minor: true, value: (image) => image.kind },
   { title: "Size", value: (image) => image.file_bytes, cell: (image) => bytes(image.file_bytes) },

@@ -17,6 +17,7 @@ import { VmCopies } from "../parts/site-status.js";
 import { importProgress } from "../parts/source-import.js";
 import { spaceText, spaceWarning } from "../parts/space-costs.js";
 import { deleteButton } from "../parts/vm-deletion.js";
+import { canCreateImage, createImage } from "../parts/templates.js";
 import { cloneVm, editVm, formatPorts, migrateVm, powerButton, shownVm, stateBadge } from "../parts/vm-forms.js";
 import { hasFirewall, networkTab, nicNetwork } from "../parts/vm-network.js";
 import { freezingFacts, hasFreezeSettings } from "../parts/vm-freezing.js";
@@ -39,6 +40,7 @@ function vmActions(vm) {
     !runs && actionButton("Firmware", () => changeFirmware(vm)),
     actionButton("Fail-over", () => openOnce(() => editFailover(vm))),
     actionButton("Clone", () => cloneVm(vm)),
+    canCreateImage(vm) && actionButton("Create image", () => openOnce(() => createImage(vm))),
     canRebuild(vm) && actionButton("Rebuild", () => openOnce(() => rebuildVm(vm))),
     actionButton("Export", () => exportVm(vm)),
     deleteButton(vm),
