@@ -198,6 +198,18 @@ var OpImageCatalog = Route[ImageCatalogParams, PublishedImageList]{
 
 type ImageCatalogParams struct{}
 
+var OpImageCreate = Route[ImageCreateParams, TaskStarted]{
+	Name: "image.create", Method: "POST", Path: "/vms/{vm}/image", HasBody: true,
+}
+
+type ImageCreateParams struct {
+	VM       string  `json:"-" path:"vm"`
+	Name     string  `json:"name"`
+	Snapshot *string `json:"snapshot,omitzero"`
+	Disk     *string `json:"disk,omitzero"`
+	Pool     *string `json:"pool,omitzero"`
+}
+
 var OpImageImport = Route[ImageImportParams, TaskStarted]{
 	Name: "image.import", Method: "POST", Path: "/images", HasBody: true,
 }
