@@ -66,6 +66,10 @@ async def from_image(parts, name, image="base", **more):
     return vm_named(parts.inventory, name), result.get("warning", "")
 
 
+def qemu_img(*arguments):
+    return subprocess.check_output(["qemu-img", *arguments])
+
+
 def qemu_io(parts, disk, command):
     subprocess.run(["qemu-io", "-c", command, disk_path(parts, disk)], check=True)
 
@@ -111,7 +115,7 @@ async def test_another_node_gives_a_new_vm_the_disk_hardware_and_keys_of_the_tem
         await do(a, a.vms.delete, DeleteVm(vm="web"))
         await a.images.delete("debian")
         [file] = files(a)
-        info = json.loads(subprocess.check_output(["qemu-img", "info", "--output=json", file]))
+        info = json.loads(qemu_img("info", "--output=json", file))
         assert "backing-filename" not in info
         assert file.stat().st_size < 2 * MIB
         assert b"of web alone" not in file.read_bytes()
@@ -237,9 +241,7 @@ async def test_a_guest_without_a_fallback_loader_boots_from_a_running_template(h
         ("linux", "initrd"), await trio.to_thread.run_sync(build, print), strict=True
     ):
         (tmp_path / "esp" / name).write_bytes(path.read_bytes())
-    subprocess.run(
-        ["qemu-img", "convert", "-O", "qcow2", "fat:esp", "disk"], cwd=tmp_path, check=True
-    )
+    qemu_img("convert", "-O", "qcow2", f"fat:{tmp_path}/esp", tmp_path / "disk")
     partition = node(4, 1, struct.pack("<IQQI12xBB", 1, 63, 1032129, 0xBE1AFDFA, 1, 1))
     entry = boot_entry(partition + node(4, 4, text(r"\linux")) + END, rf"initrd=\initrd {APPEND}")
     # Behind the files of the partition.
