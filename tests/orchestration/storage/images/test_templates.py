@@ -168,7 +168,7 @@ async def test_images_of_one_disk_keep_their_own_hardware_also_without_a_quorum(
 
 async def test_a_rebuild_takes_the_boot_entries_and_refuses_the_other_firmware(host):
     async with host.running() as parts:
-        web = await create(parts, "web", start=False, firmware="uefi", disk_bus="scsi")
+        web = await create(parts, "web", start=False, firmware="uefi", disk_bus="sata")
         entry = boot_entry(node(4, 4, text(r"\linux")) + END)
         await set_variables(parts, web, entry)
         await image_of(parts)
@@ -177,7 +177,7 @@ async def test_a_rebuild_takes_the_boot_entries_and_refuses_the_other_firmware(h
             await parts.rebuilds.rebuild(RebuildVm(vm=old.id, image="base"), "test")
         new = await create(parts, "new", start=False, firmware="uefi")
         result = await do(parts, parts.rebuilds.rebuild, RebuildVm(vm=new.id, image="base"))
-        assert "was set up with --disk-bus scsi" in result["warning"]
+        assert "was set up with --disk-bus sata" in result["warning"]
         assert entry.keys() <= (await variables_of(parts, new)).keys()
 
 
@@ -224,7 +224,7 @@ async def test_a_cancelled_task_leaves_no_file_and_no_overlay(host, monkeypatch)
 async def test_a_node_that_is_killed_meanwhile_ends_with_one_image(host, moment):
     async with host.running() as parts:
         web = await create(parts, "web")
-    wanted = {"name": "base", "kind": "disk", "snapshot": None, "disk": None, "pool": "local"}
+    wanted = {"name": "base", "snapshot": None, "disk": None, "pool": "local"}
     die(host, "image.create", moment, id=web.id, vm=web.id, **wanted)
     async with host.running() as parts:
         await idle(parts)
