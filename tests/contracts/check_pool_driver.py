@@ -11,12 +11,15 @@ from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import direct_io, nbd
+from novacron.vm.storage.images import trailer
 from novacron.vm.storage.images.file_streams import Upload
-from novacron.vm.storage.images.store import image_file
+from novacron.vm.storage.images.incoming import Received
+from novacron.vm.storage.images.store import accept, image_file
 from novacron.vm.storage.trash import trashed_vm_directory
 from novacron.vm.storage.volumes import Volume, directory_of, new_name
 from tests.vm.disk_files import CONTENT, qcow2_disk
 from tests.vm.storage.volume_owner import BLOCK, VM, Owner
+from tests.vm.test_image_defaults import DEFAULTS
 
 THIN_CLONES = ("directory", "rbd")
 """The drivers whose clone of an image in the same pool initially takes no space."""
@@ -60,6 +63,24 @@ async def scratch_space_is_writable_and_stays_within_the_pool_and_its_block(driv
     with pytest.raises(VmCapacityError):
         async with driver.scratch((await driver.space()).size_bytes + MIB):
             pass
+
+
+@case
+async def a_flattened_disk_becomes_an_independent_image_that_keeps_its_trailer(driver, image):
+    owner, pools, parts = Owner(driver), driver._pools, []
+    await driver.create_disk_from_image(owner.disk, image, 10 * MIB)
+    end, variables = trailer.Trailer(source="VM web", defaults=DEFAULTS), CONTENT[:5000]
+    async with driver.flattened(owner.disk, driver.pool, parts.append) as path:
+        size_bytes = trailer.append(path, end, variables)
+        new = await accept(pools, Received(driver.pool.name, path, "new", "new", "", size_bytes))
+    assert (new.defaults, new.size_bytes, max(parts)) == (DEFAULTS, 10 * MIB, 1)
+    assert new.file_bytes < 4 * MIB
+    await driver.delete(owner.disk)
+    await driver.delete_image(image.id)
+    offset = trailer.variables_offset(new)
+    assert await driver.read_range(image_file(new), offset, new.variables_bytes) == variables
+    await driver.create_disk_from_image(name := new_name(VM, "root"), new)
+    assert owner.content(name)[MIB : 2 * MIB] == CONTENT
 
 
 @case
