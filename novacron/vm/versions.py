@@ -33,6 +33,7 @@ TRIAL_NICS_SPEC_VERSION: Final = 13  # of the isolated NICs of trials
 GUEST_VIEW_SPEC_VERSION: Final = 13  # of kept PCI addresses and serial numbers, and a fifth NIC
 WINDOWS_SPEC_VERSION: Final = 13  # of the ConfigDrive, and of VMs that are not frozen
 DIRECTORY_SPEC_VERSION: Final = 13  # every release that states it knows the directory's users
+TEMPLATE_SPEC_VERSION: Final = 13  # of the releases that know the hardware of an image
 
 
 class Since:

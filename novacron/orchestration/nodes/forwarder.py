@@ -202,8 +202,11 @@ class Forwarder:
 
     def _knows_image_defaults(self, node: Node) -> bool:
         """A node that has not reported its release counts as up to date."""
-        hosts = (one.host for one in self._neighbours.cached() if one.node.id == node.id)
-        return all(host is None or host.spec_version >= TEMPLATE_SPEC_VERSION for host in hosts)
+        return all(
+            one.host.spec_version >= TEMPLATE_SPEC_VERSION if one.host else one.state != "older"
+            for one in self._neighbours.cached()
+            if one.node.id == node.id
+        )
 
     async def broadcast(
         self, operation: str, request: BaseModel, principal: Principal

@@ -157,7 +157,7 @@ function snapshotsTab(vm) {
     { title: "Size", cell: (one) => bytes(one.size_bytes) },
     {
       end: true,
-      cell: (one) => [filesLink("snapshot", vm.id, one.name), actionButton("Restore", () => restore(one)), actionButton("Clone", () => cloneVm(vm, one.name)), actionButton("Delete", () => remove(one))],
+      cell: (one) => [filesLink("snapshot", vm.id, one.name), actionButton("Restore", () => restore(one)), actionButton("Clone", () => cloneVm(vm, one.name)), canCreateImage(vm) && actionButton("Create image", () => openOnce(() => createImage(vm, one.name))), actionButton("Delete", () => remove(one))],
     },
   ];
   return [row(actionButton("Take snapshot", take, "primary")), table(columns, vm.snapshots, "No snapshots yet.")];
