@@ -69,6 +69,8 @@ class Device(ABC):
 
     package: ClassVar[str] = ""
     """What placement demands for it. A host has that if :meth:`check_host_support` passes."""
+    note_on_template = ""
+    """What the operator must know of the device when its VM becomes an image."""
     note_on_clone: ClassVar[str] = ""  # may name the {original}
     note_on_import: ClassVar[str] = ""
     """What to say when the state has come from another hypervisor."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from novacron.orchestration.storage.capture import Capture
 from novacron.parsing.project_names import short_name
 from novacron.vm.devices.boot_order import boot_arguments
-from novacron.vm.devices.registry import writable_disks
+from novacron.vm.devices.registry import devices_of, writable_disks
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.image_defaults import DEFAULT_FIELDS, ImageDefaults
 from novacron.vm.spec import Disk, Snapshot, Vm
@@ -57,8 +57,7 @@ def notes_on_template(
         )
     if disk.serial:
         notes.append(f"new VMs do not get the disk's serial number {disk.serial}")
-    if vm.tpm:
-        notes.append("new VMs get an empty TPM, which unlocks no encrypted disk")
+    notes += filter(None, (device.note_on_template for device in devices_of(vm)))
     if vm.os == "windows":
         notes.append(
             "unless Sysprep has generalized Windows, every new VM has the same SID and accounts"
