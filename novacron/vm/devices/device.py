@@ -69,7 +69,7 @@ class Device(ABC):
 
     package: ClassVar[str] = ""
     """What placement demands for it. A host has that if :meth:`check_host_support` passes."""
-    note_on_template = ""
+    note_on_template: ClassVar[str] = ""
     """What the operator must know of the device when its VM becomes an image."""
     note_on_clone: ClassVar[str] = ""  # may name the {original}
     note_on_import: ClassVar[str] = ""

@@ -21,8 +21,8 @@ _HEADER_BYTES = 10
 
 class Tpm(CompanionDevice):
     setting, title, package = "tpm", "a TPM", "swtpm"
-    # With a blank TPM a clone could not unlock its disks, so it gets a copy. Say so.
     note_on_template = "new VMs get an empty TPM, which unlocks no encrypted disk"
+    # With a blank TPM a clone could not unlock its disks, so it gets a copy. Say so.
     note_on_clone = "the clone's TPM holds the same keys as that of {original}"
     note_on_import = "the TPM keeps its keys but measures other firmware, so BitLocker or LUKS may ask for its recovery key"
     note_on_firmware_change = "the TPM sees this change, so BitLocker or LUKS may ask for its recovery key at the next start"
