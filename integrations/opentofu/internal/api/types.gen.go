@@ -173,22 +173,23 @@ type ClusterCheck struct {
 }
 
 type ClusterImage struct {
-	ID        string      `json:"id"`
-	Name      string      `json:"name"`
-	Project   *string     `json:"project,omitzero"`
-	Kind      string      `json:"kind"`
-	Pool      string      `json:"pool"`
-	Format    string      `json:"format"`
-	SizeBytes int64       `json:"size_bytes"`
-	FileBytes int64       `json:"file_bytes"`
-	SHA256    string      `json:"sha256"`
-	CreatedAt float64     `json:"created_at"`
-	Source    string      `json:"source"`
-	UsedBy    []string    `json:"used_by"`
-	Reference string      `json:"reference"`
-	Nodes     []string    `json:"nodes"`
-	Copies    []ImageCopy `json:"copies"`
-	Uses      []string    `json:"uses"`
+	ID        string         `json:"id"`
+	Name      string         `json:"name"`
+	Project   *string        `json:"project,omitzero"`
+	Kind      string         `json:"kind"`
+	Pool      string         `json:"pool"`
+	Format    string         `json:"format"`
+	SizeBytes int64          `json:"size_bytes"`
+	FileBytes int64          `json:"file_bytes"`
+	SHA256    string         `json:"sha256"`
+	CreatedAt float64        `json:"created_at"`
+	Source    string         `json:"source"`
+	Defaults  *ImageDefaults `json:"defaults,omitzero"`
+	UsedBy    []string       `json:"used_by"`
+	Reference string         `json:"reference"`
+	Nodes     []string       `json:"nodes"`
+	Copies    []ImageCopy    `json:"copies"`
+	Uses      []string       `json:"uses"`
 }
 
 type ClusterImageList struct {
@@ -265,6 +266,13 @@ type ConditionReason struct {
 type CountedVms struct {
 	Running int64 `json:"running"`
 	All     int64 `json:"all"`
+}
+
+type CreatedImageResult struct {
+	ID      string  `json:"id"`
+	Name    string  `json:"name"`
+	SHA256  string  `json:"sha256"`
+	Warning *string `json:"warning,omitzero"`
 }
 
 type Deleted struct {
@@ -481,6 +489,23 @@ type ImageCopy struct {
 	Pool   string   `json:"pool"`
 	Shared bool     `json:"shared"`
 	Nodes  []string `json:"nodes"`
+}
+
+type ImageDefaults struct {
+	Cpus           int64  `json:"cpus"`
+	MemoryBytes    int64  `json:"memory_bytes"`
+	MaxCpus        int64  `json:"max_cpus"`
+	MaxMemoryBytes int64  `json:"max_memory_bytes"`
+	Os             string `json:"os"`
+	Chipset        string `json:"chipset"`
+	Firmware       string `json:"firmware"`
+	SecureBoot     bool   `json:"secure_boot"`
+	Tpm            bool   `json:"tpm"`
+	DiskBus        string `json:"disk_bus"`
+	NICModel       string `json:"nic_model"`
+	Display        string `json:"display"`
+	Hyperv         string `json:"hyperv"`
+	Clock          string `json:"clock"`
 }
 
 type ImageResult struct {
@@ -1306,6 +1331,7 @@ type TypedResult struct {
 	ClusterScrub      *ScrubResult           `json:"cluster_scrub,omitzero"`
 	ClusterShutdown   *ShutdownResult        `json:"cluster_shutdown,omitzero"`
 	ClusterTest       *ClusterTestResult     `json:"cluster_test,omitzero"`
+	ImageCreate       *CreatedImageResult    `json:"image_create,omitzero"`
 	ImageFetch        *ImageResult           `json:"image_fetch,omitzero"`
 	ImageImport       *ImageResult           `json:"image_import,omitzero"`
 	MlTrain           *TrainingResult        `json:"ml_train,omitzero"`
