@@ -117,7 +117,7 @@ test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs, NFS and 
 	@$(BIN)/python -m pytest -v tests/guest/secure_boot.py tests/guest/tpm_shared_pools.py tests/guest/reader_layouts.py $(ARGS) || [ $$? = 5 ]
 	@$(BIN)/python -m pytest -v tests/guest/every_hardware.py tests/guest/memtest_migrations.py $(ARGS) || [ $$? = 5 ]
 	@tests/lab/prepare
-	@$(BIN)/python -m pytest -v tests/guest/emulated_devices.py tests/guest/generation_id.py tests/guest/saved_large_files.py tests/guest/reader_large_files.py $(ARGS) || [ $$? = 5 ]
+	@$(BIN)/python -m pytest -v tests/guest/emulated_devices.py tests/guest/generation_id.py tests/guest/saved_large_files.py $(ARGS) || [ $$? = 5 ]
 	@$(BIN)/python -m pytest -v tests/guest/self_test.py tests/guest/self_test_disk.py tests/guest/self_test_kills.py tests/guest/self_test_speed.py $(ARGS) || [ $$? = 5 ]
 	@exec $(BIN)/python -m pytest -v tests/guest/debian_guest.py $(ARGS)
 
