@@ -99,6 +99,7 @@ test-san: lab ## Test an LVM pool on three guest kernels with iSCSI and multipat
 test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs, NFS and a SAN in the guest kernel, 4K sectors, and a Debian cloud-init image (as root).
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/pci_passthrough.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/large_disks.py)
+	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/encrypted_pool.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/numa_nodes.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/paravirtual_cpu.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/networks_on_nodes.py -s)

@@ -414,7 +414,7 @@ NOT_RUN: dict[str, dict[str, str]] = {
     },
     "security.md": {
         "Hardware modules": "needs a PKCS#11 module",
-        "Encrypt a pool": "needs dm-crypt; tests/lab/guest/test_encrypted_pool.py runs it",
+        "Encrypt a pool": "needs dm-crypt; tests/lab/guest/encrypted_pool.py runs it",
     },
     "database.md": {"The cache": "is for Redis; tests/cache/test_guide.py checks it"},
     "audit.md": {"Protecting the anchors": "is SQL; tests/cluster/anchoring/test_node.py runs it"},
