@@ -91,7 +91,8 @@ def test_an_administrator_turns_a_vm_into_a_template(hosts: list[Host], tmp_path
     in_guest(first, "gold", "echo golden >/mnt/motd")
     first.novacron("vm stop gold")
     first.novacron("image create base --from-vm gold")
-    first.novacron("vm delete gold --yes")
+    first.novacron("vm delete gold")
+    first.novacron("project edit shop --images base")
 
 
 def test_a_member_logs_in_through_a_nested_group(browser: Browser, hosts: list[Host]) -> None:
