@@ -263,6 +263,7 @@ async def test_members_cannot_take_the_last_reader(readers, node):
         assert await start(admin, "z", "blog_web") == "starting"
         assert "this node has 4" in (await start(admin, "z", "shop_web"))[1]
 
+        await until(lambda: len(readers.started) == 4)
         booted.set()
         await opened(shop, {"vm": "web", "snapshot": "x"})
         await opened(shop, {"vm": "web", "snapshot": "z"})
