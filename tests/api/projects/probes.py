@@ -185,6 +185,7 @@ PLAIN_TEXTS = {
     *("image.import sha256", "image.upload sha256", "checksum", "file", "kind", "cursor"),
     *("backup.schedule.set at", "time_zone"),
     "rule_id",  # It is derived from a rule, and means something only within its VM.
+    "uefi_variables",  # The content of a file.
     # These are within the disks that the other fields name.
     *(f"saved.{verb} {field}" for verb in ("folder", "download") for field in ("volume", "path")),
     "backup.attach disk",  # It is one of the backup that `source` names.
