@@ -28,7 +28,7 @@ LAST_SECOND: Final = 253_370_764_799
 
 HEADER: Final = struct.Struct("<IIB")
 """The payload's length, the request's number, and the type."""
-REQUEST: Final = struct.Struct("<HHH")
+ARGUMENTS: Final = struct.Struct("<HHH")
 """The volume, a page's size or a download's slot, and the length of the cursor before the path."""
 VOLUME: Final = struct.Struct("<QHHB16sH")
 """The size, disk, partition, obstacle, file system, and the length of the LV's name before the label."""
@@ -145,7 +145,9 @@ class FrameParser:
 
 def arguments(volume: int = 0, count: int = 0, path: FilePath = (), after: bytes = b"") -> bytes:
     """Return the payload of a request. Each name ends in NUL."""
-    return REQUEST.pack(volume, count, len(after)) + after + b"".join(name + b"\0" for name in path)
+    return (
+        ARGUMENTS.pack(volume, count, len(after)) + after + b"".join(name + b"\0" for name in path)
+    )
 
 
 def _split(frame: Frame, expected: Reply, layout: struct.Struct) -> tuple[tuple[Any, ...], bytes]:
