@@ -413,6 +413,7 @@ class Walk:
             key=lambda case: (
                 subject_of(case[0]) == case[0].name,
                 getattr(case[0], "method", "") == "DELETE",
+                case[0].name == "vm.nic.remove",  # A VM without a NIC can have no firewall rule.
             ),
         )
         for row, path, naming in self.half(cases):
