@@ -92,7 +92,7 @@ async def start(hypervisor: Hypervisor, id: str, disks: Sequence[SavedDisk]) -> 
         argv=tuple(qemu_command(qemu.path, accelerator.name, guest, disks)),
         directory=str(directory),
         log=str(directory / error_log.FILE_NAME),
-        read_write=tuple(map(str, overlays)),
+        # The overlays come with the directory. The launcher's user cannot follow a path to them.
         read_only=tuple(str(guest / name) for name in guest_files.FILES),
         memory_max=allowances.memory_limit_bytes(MEMORY_BYTES, 1, opened),
         cpu_max=allowances.cpu_limit(1),

@@ -14,3 +14,4 @@ async def create_overlay(path: Path, disk_bytes: int, file_bytes: int) -> None:
     await qemu_img.create(path, disk_bytes, what="create an overlay for the file reader")
     async with await trio.open_file(path, "r+b") as file:
         await file.truncate(file_bytes)  # It stays sparse.
+    await trio.Path(path).chmod(0o660)  # QEMU is another user, in the node's group.
