@@ -184,6 +184,8 @@ class Walk:
         """
         secret = secret or self.own.secrets[turn % 2]
         if "rule_id" in fields:  # Other calls of the walk replace and remove rules.
+            if waits:  # An earlier deletion may still be cleaning up, and holds the VM.
+                await at_rest(self.pair)
             rules = f"/vms/{self.own.id('vm')}/firewall/rules"
             await call(self.pair.b, "POST", rules, {"traffic": "udp"})
         answer = await self.clients.call(route, secret, fields, project)
