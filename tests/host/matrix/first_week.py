@@ -80,12 +80,12 @@ def create_vm(browser: Browser, name: str, image: str, node: str) -> None:
 
 
 def back_up_and_lose_a_file(browser: Browser, vm: str) -> bytes:
-    """Return what the guest had in ``work/report.txt`` at the backup."""
-    write = "mkdir /mnt/work; seq 20000 >/mnt/work/report.txt && echo written $((6*7))"
+    """Return what the guest had in ``notes/report.txt`` at the backup."""
+    write = "mkdir /mnt/notes; seq 20000 >/mnt/notes/report.txt && echo written $((6*7))"
     type_in_console(browser, write, "written 42")
     browser.click("Backups", ".tabs")
     act(browser, "Back up now", "Back up")
     done(browser, f"Back up {vm}")
     open_console(browser)
-    type_in_console(browser, "rm -r /mnt/work && sync && echo deleted $((6*7))", "deleted 42")
+    type_in_console(browser, "rm -r /mnt/notes && sync && echo deleted $((6*7))", "deleted 42")
     return "".join(f"{number}\n" for number in range(1, 20001)).encode()

@@ -118,7 +118,7 @@ def test_the_member_fetches_a_deleted_file_from_a_backup(
 ) -> None:
     report = first_week.back_up_and_lose_a_file(browser, "web")
     browser.click("Backups", ".tabs")
-    assert fetch_file(browser, "root.part2", "/work/report.txt", tmp_path) == report
+    assert fetch_file(browser, "root.part2", "/notes/report.txt", tmp_path) == report
     records = hosts[1].novacron("audit export").splitlines()
     assert any('"vm.files"' in one and f"user:{MEMBER}" in one for one in records)
 
