@@ -50,6 +50,7 @@ nav:
       - guide/web-page.md
       - guide/hosts-in-the-page.md
       - guide/images.md
+      - guide/templates.md
       - guide/snapshots.md
       - guide/rebuilding.md
       - guide/guest-networks.md
@@ -70,6 +71,7 @@ nav:
       - guide/backups.md
       - guide/backup-schedules.md
       - guide/restoring.md
+      - guide/backup-files.md
       - guide/live-restore.md
   - Maintain hosts:
       - guide/monitoring.md
@@ -121,6 +123,7 @@ nav:
       - guide/projects.md
       - guide/project-names.md
       - guide/access.md
+      - guide/directory.md
       - guide/identity-provider.md
       - guide/provider-recipes.md
       - guide/audit.md
@@ -206,6 +209,8 @@ nav:
       - internals/pool-drivers.md
       - internals/merges.md
       - internals/disk-errors.md
+      - internals/file-reader.md
+      - internals/saved-files.md
       - internals/state.md
       - internals/shutdown.md
       - internals/failover-in-tasks.md

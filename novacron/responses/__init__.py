@@ -13,6 +13,7 @@ from novacron.responses.cluster import *  # noqa: F403
 from novacron.responses.cluster_activity import *  # noqa: F403
 from novacron.responses.cluster_shutdown import *  # noqa: F403
 from novacron.responses.condition import *  # noqa: F403
+from novacron.responses.directory import *  # noqa: F403
 from novacron.responses.doctor import *  # noqa: F403
 from novacron.responses.imports import *  # noqa: F403
 from novacron.responses.links import *  # noqa: F403
@@ -29,6 +30,7 @@ from novacron.responses.plans import *  # noqa: F403
 from novacron.responses.pools import *  # noqa: F403
 from novacron.responses.projects import *  # noqa: F403
 from novacron.responses.provider import *  # noqa: F403
+from novacron.responses.saved_files import *  # noqa: F403
 from novacron.responses.site_copies import *  # noqa: F403
 from novacron.responses.site_pairings import *  # noqa: F403
 from novacron.responses.sources import *  # noqa: F403

@@ -15,6 +15,7 @@ from novacron.api.projects.references import KINDS
 from novacron.api.projects.views import VIEWS
 from novacron.api.websocket.streams import Streams
 from novacron.orchestration.frame.requests import NewNic, OfVm
+from novacron.orchestration.saved_files.requests import OfSavedDisks
 from novacron.security import Role
 from novacron.security.access.policy import RULES
 from tests.api.routes import OPERATIONS
@@ -118,5 +119,5 @@ def test_a_list_without_a_filter_is_found() -> None:
 
 
 def test_the_gate_resolves_the_vm_of_every_request_that_expects_an_id() -> None:
-    expecting = {row.name for row in ROWS if issubclass(row.request_record(), OfVm)}
+    expecting = {row.name for row in ROWS if issubclass(row.request_record(), OfVm | OfSavedDisks)}
     assert expecting == {row.name for row in ROWS if kinds_of(row.access.fields).get("vm") == "vm"}

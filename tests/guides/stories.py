@@ -297,6 +297,13 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
             "novacron backup create db",
         ]
     },
+    "backup-files.md": {
+        "Find a file": [
+            "novacron vm exec web -- sh -c 'mkdir -p /mnt/etc/nginx/sites && cd /mnt/etc/nginx"
+            " && echo worker_processes auto\\; >nginx.conf && echo listen 80\\; >sites/shop'",
+            "novacron backup create web",
+        ]
+    },
     "apply.md": {
         "Apply it": [_delete_vms, "novacron backup schedule nightly --delete"],
         "Change a VM": [_edit("site.yaml", r"memory: 2G\n +tags: .*", "memory: 3G")],
@@ -405,7 +412,10 @@ NOT_RUN: dict[str, dict[str, str]] = {
         "CPU shares": "needs cgroups; tests/host/shares.py changes them on installed hosts",
         "NICs": "shows no output; tests/orchestration/vms/test_io_settings.py makes these changes",
     },
-    "security.md": {"Hardware modules": "needs a PKCS#11 module"},
+    "security.md": {
+        "Hardware modules": "needs a PKCS#11 module",
+        "Encrypt a pool": "needs dm-crypt; tests/lab/guest/encrypted_pool.py runs it",
+    },
     "database.md": {"The cache": "is for Redis; tests/cache/test_guide.py checks it"},
     "audit.md": {"Protecting the anchors": "is SQL; tests/cluster/anchoring/test_node.py runs it"},
     "boot-analysis.md": {"": "shows no output; tests/boot/analysis has each analysis"},

@@ -1,4 +1,4 @@
-"""Errors of logins, users and the identity provider."""
+"""Errors of logins, users, the identity provider and the directory."""
 
 from __future__ import annotations
 
@@ -67,6 +67,12 @@ class AccountConflictError(ApiError, ConflictError):
     code = "login.conflict"
 
 
+class LastAdministratorError(ApiError, ConflictError):
+    """The change would lock out every administrator, and was not forced."""
+
+    code = "login.last_administrator"
+
+
 class TemporaryPasswordError(ApiError, ConflictError):
     """The password is right, but opens a login only together with a new one."""
 
@@ -83,6 +89,12 @@ class ProviderUnavailableError(ApiError, UnavailableError):
     """The identity provider does not respond."""
 
     code = "login.provider_unavailable"
+
+
+class DirectoryUnavailableError(ApiError, UnavailableError):
+    """No server of the directory responds, is trusted and accepts the service account."""
+
+    code = "login.directory_unavailable"
 
 
 class ProviderResponseError(ApiError, RemoteProtocolError):

@@ -16,7 +16,12 @@ import trio
 
 from novacron.api.logins import issuers, oidc
 from novacron.api.logins.accounts import Account, Accounts, Changes, new_generation, without_logins
-from novacron.api.logins.claims import explain_missing_groups, groups_of, user_names
+from novacron.api.logins.claims import (
+    MAX_GROUPS_PER_USER,
+    explain_missing_groups,
+    groups_of,
+    user_names,
+)
 from novacron.api.logins.errors import (
     AccountConflictError,
     LoginRefusedError,
@@ -25,6 +30,7 @@ from novacron.api.logins.errors import (
 )
 from novacron.api.logins.lanes import Lanes
 from novacron.api.logins.ledger import Attempt, Ledger
+from novacron.api.logins.namesakes import MAX_STEM_CHARS
 from novacron.api.logins.person import project_roles
 from novacron.api.logins.provider_settings import SECRET_CONTEXTS, ProviderAdministration
 from novacron.api.logins.records import GROUPS, USERS, User, group_key
@@ -45,7 +51,6 @@ DEVICE_CODES_PER_ADDRESS: Final = (10, 30.0)
 DEVICE_CODES: Final = (60, 2.0)
 METADATA_SECONDS: Final = 10.0
 """Short, since a browser that is sent to a provider that is down gets no useful message."""
-MAX_GROUPS_PER_USER: Final = 200
 TEST_STATE_PREFIX: Final = "test."
 """Tells the web page to leave the provider's response in the address bar."""
 
@@ -270,7 +275,7 @@ class ProviderLogins:
         if name and name not in users:
             return name
         suffix = hashlib.sha256(repr(arrival.identity).encode()).hexdigest()[:8]
-        return f"{name[:55] or 'user'}-{suffix}"
+        return f"{name[:MAX_STEM_CHARS] or 'user'}-{suffix}"
 
     def _groups_of(self, arrival: _Arrival) -> tuple[str, ...]:
         """Return the groups to store; if there are too many, above all those that have a role."""

@@ -24,6 +24,7 @@ from novacron.api.operations.backups import BackupAdministration, BackupOperatio
 from novacron.api.operations.cluster import Cluster
 from novacron.api.operations.cluster_activity import ClusterActivity
 from novacron.api.operations.cluster_shutdown import Shutdown
+from novacron.api.operations.directory import LdapDirectory
 from novacron.api.operations.images import Images
 from novacron.api.operations.models import Models
 from novacron.api.operations.networks import Firewalls, Networks, Nics
@@ -35,6 +36,7 @@ from novacron.api.operations.plans import with_plans
 from novacron.api.operations.projects import ProjectOperations
 from novacron.api.operations.provider import IdentityProvider
 from novacron.api.operations.replicas import Replicas
+from novacron.api.operations.saved_files import SavedFileOperations
 from novacron.api.operations.shared_state import SharedState
 from novacron.api.operations.site_copies import SiteCopyOperations
 from novacron.api.operations.site_migration import SiteMigrationOperations
@@ -62,6 +64,7 @@ _GROUPS = (
     Logins,
     Users,
     IdentityProvider,
+    LdapDirectory,
     Trust,
     VmOperations,
     Nics,
@@ -76,6 +79,7 @@ _GROUPS = (
     Usage,
     BackupOperations,
     BackupAdministration,
+    SavedFileOperations,
     SourceAdministration,
     SourceImportOperations,
     AddedPoolAdministration,

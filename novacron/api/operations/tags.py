@@ -35,6 +35,7 @@ TAGS: Final = (
     Tag("pools", "pool", "The storage pools that hold disks and images."),
     Tag("trash", "trash cluster.trash", "Deleted VMs and disks, until they are purged."),
     Tag("backups", "backup", "Backups, their targets and their schedules."),
+    Tag("files", "saved", "Single files from backups, snapshots and the copies of another site."),
     Tag("sources", "source", "Other hypervisors, and the import of their VMs."),
     Tag("replicas", "replica", "Copies of a VM's disks on another node, for fail-over."),
     Tag("sites", "site", "Paired clusters, and the protection and recovery of VMs there."),
@@ -46,8 +47,8 @@ TAGS: Final = (
     Tag("projects", "project", "Projects, with their quotas and members."),
     Tag(
         "users",
-        "user grant group provider",
-        "Users, their grants, and the identity provider with its groups.",
+        "user grant group provider directory",
+        "Users, their grants, the identity provider and the directory, and their groups.",
     ),
     Tag("logins", "login session account whoami", "Logging in, and the caller's own account."),
     Tag("tokens", "token account.token user.token", "API tokens."),

@@ -10,7 +10,7 @@ from novacron.cli.command import CONNECTED_NODE, Command, Group
 from novacron.cli.options import YES, argument, flag, one_of, option, together
 from novacron.cli.output.tables import cell, pairs
 from novacron.cli.people.last_administrator import confirmed_group_change
-from novacron.cli.people.provider_changes import edit_provider, set_provider
+from novacron.cli.people.provider_changes import edit_provider, remove_provider, set_provider
 from novacron.cli.people.provider_trial import try_login
 from novacron.cli.people.users import ROLES, format_roles
 
@@ -31,7 +31,9 @@ def _format_group(args: argparse.Namespace, group: responses.GroupView) -> str:
     return f"roles of the group {cell(group['name'])}: {cell(roles)}"
 
 
-_GROUP = argument("GROUP", "the group's name, exactly as the provider reports it", type=str.strip)
+_GROUP = argument(
+    "GROUP", "the group's name, exactly as the provider or the directory reports it", type=str.strip
+)
 _SET = "novacron provider set https://id.example.org/realms/it --client-id novacron"
 _PUBLIC = flag("--public", "the client has no secret")
 _DEVICE_PUBLIC = flag("--device-public", "send no secret in the device flow", newer=True)
@@ -57,6 +59,7 @@ _CARRY_OVER = one_of(
     ),
     flag("--no-carry-over", "with a new issuer, do not ask whether to keep the users", newer=True),
 )
+_LOCK_OUT = flag("--yes", "go ahead even if that locks out every administrator")
 
 COMMANDS = [
     Group(
@@ -80,6 +83,7 @@ COMMANDS = [
             _SETTINGS,
             _DEVICE_PUBLIC,
             _CARRY_OVER,
+            _LOCK_OUT,
         ),
         Command(
             "edit - Change some settings of the provider",
@@ -98,6 +102,7 @@ COMMANDS = [
                 _DEVICE_PUBLIC,
             ),
             _CARRY_OVER,
+            _LOCK_OUT,
         ),
         Command(
             "test - Try a login, and show its claims and roles",
@@ -111,19 +116,17 @@ COMMANDS = [
         ),
         Command(
             "remove - Remove the provider",
-            "Remove the identity provider. The logins of its users end at once.",
+            "Remove the identity provider. The logins of its users end at once. If no administrator would be\nleft, it asks on a terminal, and otherwise needs --yes.",
             {"novacron provider remove": ""},
-            Call(
-                "DELETE /provider",
-                "removed the identity provider; its users are kept, but cannot log in",
-            ),
+            remove_provider,
+            _LOCK_OUT,
         ),
         reach=CONNECTED_NODE,
         default="show",
     ),
     Group(
-        "group - Give the provider's groups a role",
-        "Give the members of a group at the identity provider a role, in the cluster or in a project.\nSomeone in no such group cannot log in. The default action is `list`.",
+        "group - Give groups of people a role",
+        "Give the members of a group at the identity provider or in the directory a role, in the cluster or\nin a project. Someone in no such group cannot log in. The default action is `list`.",
         {"novacron group map platform --role operator --project shop": ""},
         Command(
             "list - List the groups that have a role",

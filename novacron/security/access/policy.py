@@ -112,6 +112,7 @@ RULES: dict[str, Rule] = {
             "console",
             "connect",
             "export",
+            "files",
         )
     },
     "network.read": Rule(Role.VIEWER),
@@ -166,6 +167,8 @@ RULES: dict[str, Rule] = {
     "trash.restore": Rule(Role.OPERATOR, changes=True),
     "trash.purge": Rule(Role.OPERATOR, changes=True),
     "image.read": Rule(Role.VIEWER),
+    # Whoever can read the image can read the VM's disk, so this must need no less than vm.export.
+    "image.create": Rule(Role.OPERATOR, changes=True),
     "image.import": Rule(Role.OPERATOR, changes=True),
     "pool.add": Rule(Role.ADMIN, changes=True),
     "pool.add_shared": Rule(Role.ADMIN, changes=True),
@@ -229,6 +232,7 @@ RULES: dict[str, Rule] = {
             *("user.add", "user.edit", "user.reset", "user.remove", "grant.set", "grant.remove"),
             *("group.map", "group.unmap", "provider.set", "provider.remove"),
             *("provider.edit", "provider.test"),
+            *("directory.set", "directory.edit", "directory.remove", "directory.test"),
         )
     },
     # The voter's gate authenticates, authorizes and audits the call inside.
@@ -369,6 +373,7 @@ RULES: dict[str, Rule] = {
     # Whether a node can use a backup target, and whether a restic of its own holds a lock there.
     "backup.probe": Rule(None, node=True),
     "backup.lock_holders": Rule(None, node=True),
+    "files.offer": Rule(None, node=True),  # Whether a node can start a reader for single files.
     # Whether a node can use a Ceph pool, a source or an alert receiver that the cluster has stored.
     "ceph.try": Rule(None, node=True),
     "source.try": Rule(None, node=True),
@@ -429,7 +434,7 @@ FREES_SPACE = frozenset(
 
 CONFIDENTIAL_ACTIONS = frozenset(
     {"login.password", "login.provider", "account.change", "user.add", "user.reset", "provider.set"}
-    | {"provider.edit", "provider.test"}
+    | {"provider.edit", "provider.test", "directory.set", "directory.edit"}
     | {"alert.receiver.add", "source.add", "source.edit"}
 )
 """The actions that carry a password or its like, and so need TLS except on loopback."""

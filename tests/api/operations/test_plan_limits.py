@@ -21,13 +21,14 @@ WITHOUT_A_PLAN = {
         account. alert. certificate. cluster.backup cluster.scrub cluster.test cluster.upload_backup
         environment. grant. group. join_token. login. ml. node.doctor provider. source.add
         source.edit source.scan token. transfer. user. backup.verify backup.target.unlock
-        site.test vm.name.release""",
+        site.test vm.name.release saved.""",
     "removes only data that no VM and no backup uses": "backup.target.prune pool.check",
     "is refused while a VM reads from the source": "source.remove",
     "takes back only what its task has done so far": "task.cancel",
     "only adds": """
         backup.create backup.target.add image.import network.create node.join pool.add pool.grow
-        pool.adopt pool.accept project.create replica.clone site.add site.join vm.clone""",
+        pool.adopt pool.accept project.create replica.clone site.add site.join vm.clone
+        image.create""",
     "is refused while a VM uses the image": "image.delete cluster.image.delete",
     "changes only the guest, or the pace of work": """
         vm.exec vm.import.limit backup.attach backup.detach""",

@@ -63,6 +63,7 @@ from tests.api.routes import PUBLIC
 from tests.api.vm_layer import HeldTask, create_vm
 from tests.api.websocket.test_streams import opened
 from tests.architecture.test_project_declarations import faults
+from tests.orchestration.saved_files.stand_in import stand_in_readers
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.waiting import DEADLINE
 
@@ -183,6 +184,8 @@ class Walk:
         """
         secret = secret or self.own.secrets[turn % 2]
         if "rule_id" in fields:  # Other calls of the walk replace and remove rules.
+            if waits:  # An earlier deletion may still be cleaning up, and holds the VM.
+                await at_rest(self.pair)
             rules = f"/vms/{self.own.id('vm')}/firewall/rules"
             await call(self.pair.b, "POST", rules, {"traffic": "udp"})
         answer = await self.clients.call(route, secret, fields, project)
@@ -412,6 +415,7 @@ class Walk:
             key=lambda case: (
                 subject_of(case[0]) == case[0].name,
                 getattr(case[0], "method", "") == "DELETE",
+                case[0].name == "vm.nic.remove",  # A VM without a NIC can have no firewall rule.
             ),
         )
         for row, path, naming in self.half(cases):
@@ -509,9 +513,11 @@ def _sample(
 
 
 @pytest.fixture(autouse=True)
-def surroundings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def surroundings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(nodes, "DEADLINE_SECONDS", 1100)  # Thousands of calls use the same nodes.
     isolate_restic(tmp_path, monkeypatch)
+    with stand_in_readers():
+        yield
 
 
 @pytest.fixture

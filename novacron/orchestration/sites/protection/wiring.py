@@ -11,6 +11,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.orchestration.sites.copies.holder import Holder
 from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.protection.administration import Administration
 from novacron.orchestration.sites.protection.confirmations import Confirmations
@@ -55,6 +56,10 @@ class ProtectionServices(FeatureServices):
         self.confirmations = Confirmations(context.cluster, copies.sites, self.sender)
         self._named_vms = NamedVms(host, context, neighbours)
         self._metrics = SiteMetrics(context, copies.sites, self.report)
+
+    @property
+    def holder(self) -> Holder:
+        return self._copies.holder
 
     async def seed(self, pairing: str, vm: Vm, round_id: str) -> None:
         """Make a stopped VM, which *pairing* now runs from *round_id*, the base of its copy here.

@@ -4,7 +4,7 @@ import { call, path, post, user } from "./api.js";
 import { createdTokenFields, reportUnrevoked } from "./created-tokens.js";
 import { checkBeforeSending, newPasswordFields, newTotpSecret, totpUri } from "./credentials.js";
 import { h } from "./dom.js";
-import { checkbox, field, openForm, select } from "./forms.js";
+import { checkbox, field, openForm, select, showResult } from "./forms.js";
 import { sendUnlessLastAdministrator } from "./last-administrator.js";
 import { CLUSTER_ROLES } from "./roles.js";
 import { showSecret } from "./secrets.js";
@@ -39,23 +39,31 @@ export function addUser() {
   openForm("Add user", "Add", fields, (values) => sendCredentials((request) => post("/users", request), values));
 }
 
+/** After a change to a user, name the others who may be the same person. */
+function reportNamesakes({ name, namesakes }) {
+  if (!namesakes?.length) return;
+  const facts = namesakes.map((one) => warning(`The user ${one.name} may be the same person, and ${one.disabled ? "is disabled" : "still has access"}.`));
+  showResult(`${name} may have another user`, facts);
+}
+
 export function editUser(one) {
   const fields = [
     isSelf(one) && warning("You are logged in as this user, and can lock yourself out."),
-    select("Role in the cluster", "role", [["none", NO_ROLE], ...CLUSTER_ROLES], one.role, { hint: one.source === "provider" && "A group can give a higher role" }),
+    select("Role in the cluster", "role", [["none", NO_ROLE], ...CLUSTER_ROLES], one.role, { hint: one.source !== "local" && "A group can give a higher role" }),
     checkbox("Disabled: end and refuse the user's logins", "disabled", one.disabled),
   ];
   openForm(`Edit ${one.name}`, "Save", fields, (request) => {
-    const send = () => call("PATCH", path`/users/${one.name}`, request);
+    const send = async () => reportNamesakes(await call("PATCH", path`/users/${one.name}`, request));
     return isSelf(one) ? sendUnlessLastAdministrator("Save", changedSelf(request), send) : send();
   });
 }
 
 export function resetUser(one) {
+  const isLocal = one.source === "local";
   const fields = [
-    h("p", {}, `This ends all logins of ${one.name}. Empty fields keep the password.`),
-    newPasswordFields("New password", "password", false),
-    checkbox("Temporary: the user must replace it at the next login", "temporary", true),
+    h("p", {}, `This ends all logins of ${one.name}. ${isLocal ? "Empty fields keep the password." : "The password stays that in the directory."}`),
+    isLocal && newPasswordFields("New password", "password", false),
+    isLocal && checkbox("Temporary: the user must replace it at the next login", "temporary", true),
     select("Second factor", "totp", [["", "Unchanged"], ["none", "None: the user sets up a new one under Account"], ["new", NEW_KEY]]),
   ];
   openForm(`Reset ${one.name}`, "Reset", fields, (values) => sendCredentials((request) => post(path`/users/${one.name}/reset`, request), values));
@@ -64,12 +72,13 @@ export function resetUser(one) {
 export async function removeUser(one) {
   const consequence = [
     "The user's roles, logins, open consoles and project tokens end.",
-    one.source === "provider" && " They can log in again while one of their groups has a role; disable them to prevent that.",
+    one.source !== "local" && " They can log in again while one of their groups has a role; disable them to prevent that.",
     isSelf(one) && " You are logged in as this user, and will be logged out.",
   ];
   async function remove({ revoke_tokens }) {
     const removed = await call("DELETE", path`/users/${one.name}` + (revoke_tokens ? "?revoke_tokens=true" : ""));
     if (revoke_tokens) reportUnrevoked(removed);
+    reportNamesakes(removed);
   }
   const submit = (values) => (isSelf(one) ? sendUnlessLastAdministrator("Remove", changedSelf({ disabled: true }), () => remove(values)) : remove(values));
   openForm(`Remove ${one.name}`, "Remove", [h("p", {}, consequence), await createdTokenFields(one.name)], submit, "danger");

@@ -17,6 +17,7 @@ import { VmCopies } from "../parts/site-status.js";
 import { importProgress } from "../parts/source-import.js";
 import { spaceText, spaceWarning } from "../parts/space-costs.js";
 import { deleteButton } from "../parts/vm-deletion.js";
+import { canCreateImage, createImage } from "../parts/templates.js";
 import { cloneVm, editVm, formatPorts, migrateVm, powerButton, shownVm, stateBadge } from "../parts/vm-forms.js";
 import { hasFirewall, networkTab, nicNetwork } from "../parts/vm-network.js";
 import { freezingFacts, hasFreezeSettings } from "../parts/vm-freezing.js";
@@ -24,7 +25,7 @@ import { placementFacts } from "../parts/vm-policies.js";
 import { brokenPromiseWarnings, promisesCard } from "../parts/vm-promises.js";
 import { canRebuild, rebuildVm } from "../parts/vm-rebuild.js";
 import { table } from "../parts/table.js";
-import { actionButton, card, empty, errorBanner, facts, grid, heading, note, row, warning } from "../parts/widgets.js";
+import { actionButton, card, empty, errorBanner, facts, filesLink, grid, heading, note, row, warning } from "../parts/widgets.js";
 
 function vmActions(vm) {
   if (vm.stranded) return [recoverButton(vm), releaseNameButton(vm)];
@@ -39,6 +40,7 @@ function vmActions(vm) {
     !runs && actionButton("Firmware", () => changeFirmware(vm)),
     actionButton("Fail-over", () => openOnce(() => editFailover(vm))),
     actionButton("Clone", () => cloneVm(vm)),
+    canCreateImage(vm) && actionButton("Create image", () => openOnce(() => createImage(vm))),
     canRebuild(vm) && actionButton("Rebuild", () => openOnce(() => rebuildVm(vm))),
     actionButton("Export", () => exportVm(vm)),
     deleteButton(vm),
@@ -155,7 +157,7 @@ function snapshotsTab(vm) {
     { title: "Size", cell: (one) => bytes(one.size_bytes) },
     {
       end: true,
-      cell: (one) => [actionButton("Restore", () => restore(one)), actionButton("Clone", () => cloneVm(vm, one.name)), actionButton("Delete", () => remove(one))],
+      cell: (one) => [filesLink("snapshot", vm.id, one.name), actionButton("Restore", () => restore(one)), actionButton("Clone", () => cloneVm(vm, one.name)), canCreateImage(vm) && actionButton("Create image", () => openOnce(() => createImage(vm, one.name))), actionButton("Delete", () => remove(one))],
     },
   ];
   return [row(actionButton("Take snapshot", take, "primary")), table(columns, vm.snapshots, "No snapshots yet.")];
