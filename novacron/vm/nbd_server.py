@@ -1,4 +1,4 @@
-"""A read-only NBD server for a process without an event loop. It distrusts its clients."""
+"""A read-only NBD server that runs in threads. It distrusts its clients."""
 
 from __future__ import annotations
 
@@ -77,8 +77,19 @@ class NbdServer:
             client = _Client(listener.accept()[0])
             threading.Thread(target=self._serve_client, args=[client], daemon=True).start()
 
+    def serve_in_turn(self, connection: socket.socket) -> None:
+        """Serve one client until it leaves, and read only in this thread. The caller closes it."""
+        self._converse(_Client(connection), self._send_data)
+
     def _serve_client(self, client: _Client) -> None:
-        with client.connection, contextlib.suppress(OSError):
+        with client.connection:
+            self._converse(client, self._send_data_soon)
+        self._connections.release()
+
+    def _converse(
+        self, client: _Client, send_data: Callable[[_Client, int, int, int], None]
+    ) -> None:
+        with contextlib.suppress(OSError):
             self._negotiate(client)
             while True:
                 request = wire.REQUEST.unpack(client.receive(wire.REQUEST.size))
@@ -92,9 +103,7 @@ class NbdServer:
                 elif length > MAX_READ_BYTES:
                     break
                 else:
-                    self._requests.acquire()
-                    self._pool.submit(self._send_data, client, cookie, offset, length)
-        self._connections.release()
+                    send_data(client, cookie, offset, length)
 
     def _negotiate(self, client: _Client) -> None:
         """Return once the client has chosen its export."""
@@ -135,6 +144,11 @@ class NbdServer:
             else:
                 reply(wire.UNKNOWN_EXPORT if option == wire.GO else wire.UNSUPPORTED)
 
+    def _send_data_soon(self, client: _Client, cookie: int, offset: int, length: int) -> None:
+        self._requests.acquire()
+        sending = self._pool.submit(self._send_data, client, cookie, offset, length)
+        sending.add_done_callback(lambda _: self._requests.release())
+
     def _send_data(self, client: _Client, cookie: int, offset: int, length: int) -> None:
         try:
             error, data = 0, self._exports.read(client.export, offset, length)
@@ -146,7 +160,6 @@ class NbdServer:
             client.send_chunk(cookie, wire.ERROR_CHUNK, struct.pack(">IH", error, 0))
         else:
             client.send_chunk(cookie, wire.DATA_CHUNK, offset.to_bytes(8), data)
-        self._requests.release()
 
     def _send_extents(
         self, client: _Client, cookie: int, offset: int, length: int, count: int

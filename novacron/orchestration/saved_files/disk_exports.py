@@ -6,22 +6,16 @@ That QEMU then needs no access to a pool, no key for Ceph and no network.
 from __future__ import annotations
 
 import contextlib
-import errno
 import os
 import socket
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
 
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.units import KIB, MIB
-from novacron.vm import nbd_wire as wire
+from novacron.vm.nbd_server import NbdServer
 from novacron.vm.storage import nbd
-
-MAX_OPTION_BYTES: Final = 8 * KIB
-MAX_READ_BYTES: Final = 32 * MIB
 
 
 async def listen(path: Path) -> trio.SocketListener:
@@ -50,46 +44,55 @@ async def serve(
     """Serve *disk* read-only to one client, which is distrusted, until that leaves."""
     async with listener:
         stream = await listener.accept()
-    with stream.socket, contextlib.suppress(trio.BrokenResourceError):
-        await _negotiate(stream, size_bytes)
-        while True:
-            head = await nbd.receive_exactly(stream, wire.REQUEST.size)
-            magic, _, command, cookie, offset, length = wire.REQUEST.unpack(head)
-            is_inside = 0 < length <= min(MAX_READ_BYTES, size_bytes - offset)
-            if magic != wire.REQUEST_MAGIC or command != wire.READ or not is_inside:
-                return
-            try:
-                error, data = 0, await _read(disk, offset, length)
-            except NovaCronError as exc:
-                on_failure(exc)
-                error, data = errno.EIO, memoryview(b"")
-            reply = wire.SIMPLE_REPLY.pack(wire.SIMPLE_REPLY_MAGIC, error, cookie)
-            await stream.send_all(reply + data)
+    with stream.socket:
+        connection = socket.socket(fileno=os.dup(stream.socket.fileno()))
+    with connection:
+        connection.settimeout(None)
+        server = NbdServer(_OneDisk(disk, size_bytes, on_failure))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_shut_down_when_cancelled, connection)
+            # Its own limiter, because it keeps the thread for as long as the reader lives.
+            await trio.to_thread.run_sync(
+                server.serve_in_turn, connection, limiter=trio.CapacityLimiter(1)
+            )
+            nursery.cancel_scope.cancel()
 
 
-async def _read(disk: nbd.DiskReader, offset: int, length: int) -> memoryview:
+async def _shut_down_when_cancelled(connection: socket.socket) -> None:
+    """Wake the thread that waits for the client."""
     try:
-        return await disk.read(offset, length)
-    except trio.BrokenResourceError as exc:
-        raise nbd.server_error("its server has exited") from exc
-    except trio.TooSlowError as exc:
-        raise nbd.server_error("its pool does not respond") from exc
+        await trio.sleep_forever()
+    finally:
+        with contextlib.suppress(OSError):
+            connection.shutdown(socket.SHUT_RDWR)
 
 
-async def _negotiate(stream: trio.SocketStream, size_bytes: int) -> None:
-    """Refuse every option, so that the client falls back to naming its export."""
-    await stream.send_all(wire.GREETING + (wire.FIXED_NEWSTYLE | wire.NO_ZEROES).to_bytes(2))
-    flags = int.from_bytes(await nbd.receive_exactly(stream, 4))
-    while True:
-        head = await nbd.receive_exactly(stream, wire.OPTION.size)
-        magic, option, length = wire.OPTION.unpack(head)
-        if magic != wire.OPTION_MAGIC or length > MAX_OPTION_BYTES:
-            raise trio.BrokenResourceError
-        await nbd.receive_exactly(stream, length)
-        if option == wire.EXPORT_NAME:
-            export = wire.EXPORT.pack(size_bytes, wire.HAS_FLAGS | wire.READ_ONLY)
-            await stream.send_all(export + (b"" if flags & wire.NO_ZEROES else bytes(124)))
-            return
-        await stream.send_all(
-            wire.OPTION_REPLY.pack(wire.OPTION_REPLY_MAGIC, option, wire.UNSUPPORTED, 0)
-        )
+class _OneDisk:
+    """The default export. A read runs in the task that waits for the thread, and is cancelled with it."""
+
+    def __init__(
+        self, disk: nbd.DiskReader, size_bytes: int, on_failure: Callable[[NovaCronError], None]
+    ) -> None:
+        self.sizes = {"": size_bytes}
+        self._disk, self._on_failure = disk, on_failure
+
+    def read(self, name: str, offset: int, length: int) -> bytes:
+        return bytes(trio.from_thread.run(self._read, offset, length))
+
+    async def _read(self, offset: int, length: int) -> memoryview:
+        try:
+            return await self._disk.read(offset, length)
+        except Exception as exc:
+            # The guest would take the server's EIO for a damaged file system.
+            self._on_failure(_explained(exc))
+            raise
+
+
+def _explained(error: Exception) -> NovaCronError:
+    if isinstance(error, NovaCronError):
+        return error
+    if isinstance(error, trio.BrokenResourceError):
+        return nbd.server_error("its server has exited")
+    if isinstance(error, trio.TooSlowError):
+        return nbd.server_error("its pool does not respond")
+    return nbd.server_error(str(error) or type(error).__name__)
