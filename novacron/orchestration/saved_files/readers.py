@@ -61,6 +61,11 @@ def make_room(readers: Sequence[Reader], origin: Origin, *, is_member: bool) -> 
     )
 
 
+def _free_one(readers: Sequence[Reader], origin: Origin, *, is_member: bool) -> None:
+    if victim := make_room(readers, origin, is_member=is_member):
+        victim.end("its file reader was idle, and another was needed")
+
+
 class Readers:
     def __init__(self, host: Host, context: NodeContext, sources: BackupSources) -> None:
         self._host, self._sources = host, sources
@@ -119,14 +124,13 @@ class Readers:
 
     async def get(self, origin: Origin, *, is_member: bool) -> Reader:
         """Return the reader of *origin*, and start it unless it runs. Raises NovaCronError."""
-        if found := self._find(origin):
+        if found := self._join(origin, is_member=is_member):
             return found
         await self._check_node(origin.what)
         async with self._admitting:
-            if found := self._find(origin):
+            if found := self._join(origin, is_member=is_member):
                 return found
-            if victim := make_room(self._live(), origin, is_member=is_member):
-                victim.end("its file reader was idle, and another was needed")
+            _free_one(self._live(), origin, is_member=is_member)
             # They still have their memory.
             with stalls.move_on_after(REMOVE_SECONDS):
                 for ending in [one for one in self._readers.values() if one.failure]:
@@ -138,6 +142,14 @@ class Readers:
             self._readers[reader.id] = reader
             self.controller.enqueue(reader.id)
             return reader
+
+    def _join(self, origin: Origin, *, is_member: bool) -> Reader | None:
+        """A member who uses an administrator's reader can keep it busy, so it becomes a member's."""
+        found = self._find(origin)
+        if found and found.failure is None and is_member and not found.by_member:
+            _free_one([one for one in self._live() if one is not found], origin, is_member=True)
+            found.by_member = True
+        return found
 
     def _find(self, origin: Origin) -> Reader | None:
         """A reader that has failed to start is found until a request has got its error."""

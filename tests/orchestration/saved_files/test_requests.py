@@ -270,6 +270,23 @@ async def test_members_cannot_take_the_last_reader(readers, node):
         assert (len(readers.started), len(readers.running)) == (5, 4)
 
 
+async def test_an_administrators_reader_counts_for_the_member_who_uses_it(readers, node):
+    await add_project("shop", node)
+    await create_vm(node, "shop_web")
+    for name in "xyz":
+        await snapshot(node, "shop_web", name)
+    readers.boot = trio.sleep_forever  # A reader that is starting is never idle.
+    async with node.client() as admin, node.client(await token(node, "shop")) as member:
+
+        async def statuses(client):
+            bodies = ({"vm": "shop_web", "snapshot": name} for name in "xyz")
+            return [(await client.post(VOLUMES, json=body)).status_code for body in bodies]
+
+        assert await statuses(admin) == [200, 200, 200]
+        assert await statuses(member) == [200, 200, 429]
+        assert await statuses(admin) == [200, 200, 200]
+
+
 async def test_a_reader_needs_free_memory(readers, node, monkeypatch):
     await create_vm(node)
     await snapshot(node)
