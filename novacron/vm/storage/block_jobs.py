@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping
 from typing import Any
 
 import trio
@@ -19,6 +19,7 @@ from novacron.vm.storage.block_nodes import (
     RunningVm,
     close_unused_files,
     execute_if_possible,
+    query_attached_nodes,
 )
 from novacron.vm.storage.qemu_img import Progress
 
@@ -150,6 +151,22 @@ async def cancel(guest: RunningVm) -> None:
             return
         await execute_if_possible(guest, "job-cancel", {"id": JOB_ID})
         await trio.sleep(POLL_INTERVAL_SECONDS)
+
+
+async def release_targets(guest: RunningVm, nodes: Collection[str]) -> None:
+    """Make those of these backing *nodes* read-only again that a cancelled commit has left writable.
+
+    QEMU would keep their write locks, so that qemu-img could read no overlay above them.
+    """
+    found = await guest.execute("query-named-block-nodes", {"flat": True})
+    writable = {one["node-name"] for one in found if not one["ro"]}.intersection(nodes)
+    # Reopening writes to the file, which a QEMU must not do once a migration has released it.
+    if not writable or "migrate" in (await guest.execute("query-status"))["status"]:
+        return
+    for node in sorted(writable - await query_attached_nodes(guest)):
+        # QMP's reopening needs all options again. After a refusal, the next merge releases it.
+        command = {"command-line": f'qemu-io {node} "reopen -r"'}
+        await guest.execute("human-monitor-command", command, within=DISK_TIMEOUT_SECONDS)
 
 
 @contextlib.asynccontextmanager

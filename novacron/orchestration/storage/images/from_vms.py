@@ -115,10 +115,6 @@ class VmTemplates:
         shared, id = self._overlays.shared, arguments.vm
         reconcile = partial(self._overlays.reconciled_guest, id)
         guest = None if arguments.snapshot else await shared.as_owner(id, reconcile)
-        merge = partial(self._overlays.consolidate, id, task=task)
-        if guest is not None:
-            # After a cancelled commit, QEMU keeps its write lock on the volume below the overlay.
-            await shared.as_owner(id, merge)
         vm, snapshot, disk = await self._check(arguments)
         if guest is not None:
             step = partial(capture, task, self._pools, self._overlays, vm, guest)
@@ -139,7 +135,7 @@ class VmTemplates:
             # The copy changes nothing of the VM, so it needs the lease only at its end.
             await shared.confirm_read(vm)
             if guest is not None:
-                await shared.as_owner(id, merge)
+                await shared.as_owner(id, partial(self._overlays.consolidate, id, task=task))
             end = trailer_of(vm, snapshot, disk)
             try:
                 size_bytes = await trio.to_thread.run_sync(trailer.append, path, end, variables)

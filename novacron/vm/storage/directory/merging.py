@@ -141,6 +141,9 @@ class OverlayMerger:
                 await self._record_commit(Merge(backing, name))
         if self._committed:
             await self._delete_unneeded_overlays(())
+        merges = plan_merges(self._tree, self._owner.needed())
+        if targets := [self._nodes[one.lower] for one in merges if {*one} <= self._nodes.keys()]:
+            await block_jobs.release_targets(guest, targets)
 
     async def _load_backing_file_tree(self) -> None:
         self._tree = await self._read_tree()

@@ -227,3 +227,29 @@ async def test_a_running_merge_of_older_overlays_visits_only_their_data(driver, 
             await owner.delete_snapshot(next(name for name in tree if not tree[name]))
     assert (len(await driver.list_vm_volumes(VM)), max(visited)) == (2, 2 * MIB)
     await reference.assert_equals(driver.blockdev(owner.disk))
+
+
+@pytest.mark.parametrize("active", [False, True])
+async def test_a_cancelled_commit_keeps_no_snapshot_from_being_copied(driver, monkeypatch, active):
+    monkeypatch.setattr(merging, "CHEAP_STREAM_BYTES", 0)
+    owner = await Owner(driver).create()
+    await owner.write(0, 40, 1)
+    oldest = await owner.snapshot()
+    await owner.write(39, 2, 2)
+
+    async def die(*_):
+        raise NodeDiedError
+
+    async with owner.running():
+        if not active:
+            await owner.snapshot()
+        with monkeypatch.context() as patched, pytest.raises(NodeDiedError):
+            patched.setattr(block_jobs, "wait_copied", die)
+            await owner.delete_snapshot(oldest)
+        await driver.reconcile(VM, owner, [owner.disk])
+        await owner.write(40, 2, 3)
+        async with driver.as_qcow2(frozen := await owner.snapshot()):
+            pass
+        await owner.delete_snapshot(frozen)
+    owner.check()
+    assert set(await driver.list_vm_volumes(VM)) == owner.needed()
