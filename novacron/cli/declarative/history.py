@@ -12,11 +12,12 @@ from novacron.cli.declarative.changes import Change, kept_values
 from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.values import limits_ports
 from novacron.cli.declarative.vm_changes import DEAD_RULES
-from novacron.cli.declarative.vm_creation import create_request
+from novacron.cli.declarative.vm_creation import create_request, image_defaults
 from novacron.cli.declarative.vm_state import ROOT_DISK, attachment, read_firewall
 from novacron.orchestration.frame.hardware_requests import implied_fields
 from novacron.orchestration.frame.requests import NewNic
 from novacron.placement.processors import AUTO
+from novacron.vm.image_defaults import ImageDefaults
 from novacron.vm.settings import ROUND_FREEZE_SETTINGS, SETTINGS
 
 _NEW_NIC = {
@@ -41,7 +42,7 @@ def note_history(
     if "user_data" not in current:
         with contextlib.suppress(NodeDeniedError):
             current |= cluster.get(f"vms/{current['id']}/cloud-init")
-    initial = _initial_values(wanted)
+    initial = _initial_values(wanted, image_defaults(cluster, wanted))
     firewall = kept_values(
         keys.FIREWALL,
         wanted.get("firewall", {}),
@@ -93,10 +94,11 @@ def _kept_port_rules(firewall: View, declared: View) -> Iterator[str]:
             yield f"published port {port}: closed"
 
 
-def _initial_values(wanted: View) -> dict[str, Any]:
+def _initial_values(wanted: View, defaults: ImageDefaults | None) -> dict[str, Any]:
     """Return what a new VM with these lines gets for the keys that they omit."""
     given = create_request("", wanted)
     kernel = wanted.get("kernel")
+    hardware = implied_fields(given) | (defaults.around(given) if defaults else {})
     return (
         # What a new VM gets for these two depends on the releases of the nodes.
         {
@@ -110,8 +112,8 @@ def _initial_values(wanted: View) -> dict[str, Any]:
             "display": "vnc" if "iso" in given else "none",
             "append": "console=ttyS0" if kernel else "",
         }
-        | dict.fromkeys(ROUND_FREEZE_SETTINGS, given.get("os") != "windows")
-        | implied_fields(given)
+        | dict.fromkeys(ROUND_FREEZE_SETTINGS, (hardware | given).get("os") != "windows")
+        | hardware
     )
 
 

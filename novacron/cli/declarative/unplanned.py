@@ -22,7 +22,7 @@ from novacron.cli.declarative.relative_names import is_own
 from novacron.cli.declarative.site import Entry, Site
 from novacron.cli.declarative.values import peer_name, write_size
 from novacron.cli.declarative.vm_changes import compare_vm
-from novacron.cli.declarative.vm_creation import check_hardware, why_unplaced
+from novacron.cli.declarative.vm_creation import check_hardware, image_defaults, why_unplaced
 from novacron.cli.declarative.vm_state import ROOT_DISK, attachment
 from novacron.cli.vm.nic_options import USER_NETWORK
 from novacron.orchestration.networks import definition
@@ -86,7 +86,7 @@ class UnplannedChecks:
         self._check_boot_source(wanted)
         if len(site.problems) == before:
             with site.checking(wanted.line, f"{wanted.name}: "):
-                check_hardware(change.creation)
+                check_hardware(change.creation, image_defaults(cluster, wanted))
                 if not cluster.project_differs:
                     self._check_placement(wanted, change.creation)
 

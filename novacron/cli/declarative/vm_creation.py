@@ -7,7 +7,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from novacron.cli.declarative.cluster import View
+from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.keys import RELATIONS
 from novacron.cli.declarative.values import limits_ports, peer_name
 from novacron.cli.declarative.vm_state import ROOT_DISK
@@ -18,6 +18,7 @@ from novacron.orchestration.frame.requests import CreateVm
 from novacron.orchestration.vms.device_models import check_boot_disk
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.devices.registry import validate_devices
+from novacron.vm.image_defaults import ImageDefaults
 from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Disk, Vm
 
@@ -50,9 +51,17 @@ def declared_password(wanted: View) -> dict[str, str]:
     return {"password": read_password_file(Path(path))} if path else {}
 
 
-def check_hardware(body: View) -> None:
+def image_defaults(cluster: Cluster, wanted: View) -> ImageDefaults | None:
+    """Return the hardware of the declared image, if that is a template."""
+    image = cluster.find_image(wanted["image"]) if wanted.get("image") else None
+    defaults = image.get("defaults") if image else None
+    return ImageDefaults.model_validate(defaults) if defaults else None
+
+
+def check_hardware(body: View, defaults: ImageDefaults | None = None) -> None:
     """Raise VmInvalidError if the settings of a create request exclude each other."""
     request = CreateVm.model_validate(dict(body))
+    request = request.with_defaults(defaults) if defaults else request
     vm = Vm(name=request.name, **request.model_dump(include=set(SETTINGS), exclude_none=True))
     validate_devices(vm)
     root = Disk(name=ROOT_DISK, file="", size_bytes=0, slot=BOOT_DISK_SLOT, bus=request.disk_bus)
