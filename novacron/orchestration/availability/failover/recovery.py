@@ -26,6 +26,7 @@ from novacron.orchestration.availability.failover.lost_leases import (
 )
 from novacron.orchestration.availability.failover.requests import RecoverVm
 from novacron.orchestration.availability.failover.takeovers import Takeovers
+from novacron.orchestration.availability.replication.replica_store import notes_on_lost_nics
 from novacron.orchestration.fence.awaited import both
 from novacron.orchestration.fence.core import RANK_DELAY_SECONDS, backoff_seconds
 from novacron.orchestration.fence.hosted import Description
@@ -461,7 +462,7 @@ class VmRecovery:
                         await self._catalog.pool_records.write(vm.id, vm.pool, claimed)
                     await self._register_vm(plan.record, vm)
             self._off_hosts.pop(arguments.id, None)
-            notes += plan.notes
+            notes += [*plan.notes, *notes_on_lost_nics(plan.vm, self._inventory.get(vm.id))]
         if (vm := self._inventory.get(arguments.id)).has_late_writes:
             context.progress("waiting until the former host can no longer write to the disks")
             await self._shut_out_late_writes(vm)

@@ -84,6 +84,7 @@ class ReplicaStore:
         self._inventory = host.inventory
         self._provisioner = provisioner
         self._pools = host.pools
+        self._events = host.events
         self._peers = peers
         self._fetcher = fetcher
         self._index = index
@@ -375,12 +376,16 @@ class ReplicaStore:
     @contextlib.asynccontextmanager
     async def promote_replica(self, vm: Vm) -> AsyncIterator[tuple[Vm, Round]]:
         """Turn a replica's files into the VM's disks; the block must register the VM."""
+        wanted = vm
         async with self.open_replica(vm) as (vm, round):
             await self.create_support_files(vm, round)
             for disk in data_disks(vm):
                 if await self._has_base_copy(round, disk):
                     await replica_files.promote(self._pools, vm.id, disk)
             yield vm, round
+        for note in notes_on_lost_nics(wanted, vm):
+            log.warning("%s", note, extra={"vm": vm.name})
+            self._events.publish("vm", vm.id, vm.name, warning=note)
         # Leftovers are removed once the VM has a new replica.
         with contextlib.suppress(NovaCronError):
             await self.remove(vm.id)
@@ -430,6 +435,18 @@ class ReplicaStore:
         )
         # A NIC may since have taken the slot of a disk that the round still has.
         return with_disks_beside_nics(vm)
+
+
+def notes_on_lost_nics(wanted: Vm, restored: Vm) -> list[str]:
+    """Name the NICs for which the disks of a replica have left no PCI slot."""
+    kept = {nic.slot for nic in restored.nics}
+    lost = [f"net{nic.number()} ({nic.mac})" for nic in wanted.nics if nic.slot not in kept]
+    if not lost:
+        return []
+    return [
+        f"the VM is without {', '.join(lost)}, because the replica still has disks that were removed "
+        "and no PCI slot is free; remove those disks again, and use `novacron vm nic add`"
+    ]
 
 
 def _no_replica_error(vm: Vm, part: str) -> VmUnavailableError:

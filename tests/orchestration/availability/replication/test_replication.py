@@ -33,6 +33,7 @@ from novacron.orchestration.storage.requests import (
     TakeSnapshot,
 )
 from novacron.orchestration.vms.replica_status import Replicated
+from novacron.vm.devices import pci
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live.point_in_time import data_disks
 from novacron.vm.spec import Nic
@@ -562,3 +563,26 @@ async def test_rounds_do_not_list_the_block_nodes_and_leave_no_bitmaps_behind(ho
         nodes = await guest.execute("query-named-block-nodes", {"flat": True})
         names = {one.get("name") for node in nodes for one in node.get("dirty-bitmaps", ())}
         assert len(names - {None, "changed"}) <= 2
+
+
+async def test_a_fail_over_names_the_nic_for_which_the_replica_leaves_no_slot(
+    hosts, monkeypatch, caplog
+):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "db", **HOURLY)
+        await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
+        await next_round(a)
+        then = vm_named(a.inventory, "db")
+        data = data_disks(then)[-1]
+        # Two disks and one NIC fill this bus.
+        monkeypatch.setattr(pci, "DISK_SLOTS", range(10, 12))
+        monkeypatch.setattr(Nic, "number", lambda nic: 4)
+        added = Nic(kind="user", mac="52:54:00:00:00:05", slot=data.slot)
+        disks = tuple(disk for disk in then.disks if disk != data)
+        now = then.model_copy(update={"disks": disks, "nics": (*then.nics, added)})
+        async with b.replication.replica_store.promote_replica(now) as (promoted, _):
+            assert promoted.nics == then.nics
+        events = (await b.events.read(0, kind="vm"))["events"]
+        [warning] = [one["data"]["warning"] for one in events if "warning" in one["data"]]
+        assert warning.startswith("the VM is without net4 (52:54:00:00:00:05)")
+        assert warning in caplog.text

@@ -128,6 +128,7 @@ function aboutVm({ data, node_id }, name) {
   const { changed, replica, backup_verification: outcome, target, site, copy, why } = data;
   if (changed) return { text: `The settings of ${name} were changed: ${changed.map((one) => SETTINGS[one] ?? one.replaceAll("_", " ")).join(", ")}` };
   if (data.balanced_to) return { text: `Balancing sends ${name} to ${data.balanced_to}${because(why)}` };
+  if (data.warning) return { text: `${name}: ${data.warning}`, tone: "warn" };
   if ("outage" in data) return data.outage ? { text: `${name}: ${data.outage}`, tone: "warn", topic: "outage" } : null;
   if (outcome) {
     const finding = outcome === "failed" ? "could not be verified" : `was found ${outcome}`;
