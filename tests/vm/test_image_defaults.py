@@ -75,7 +75,8 @@ def test_the_trailer_is_read_back_and_a_damaged_one_is_refused(tmp_path):
     assert (trailer.read(path, "disk"), len(content), size_bytes % 512) == (written, size_bytes, 0)
     assert not any(content[70000 : 2 * 65536])
     too_long = content[:-24] + b"\xff" * 8 + content[-16:]
-    for damaged in (content.replace(b'"cpus":4', b'"cpus":0'), too_long, content[-100:]):
+    forged = [content.replace(b"VM web", source) for source in (b"http:/", b"VM \\nb")]
+    for damaged in (content.replace(b'"cpus":4', b'"cpus":0'), too_long, content[-100:], *forged):
         path.write_bytes(damaged)
         with pytest.raises(VmInvalidError, match="corrupt, or from a later release"):
             trailer.read(path, "disk")

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import trio
 
-from novacron.vm.errors import VmConflictError
+from novacron.vm.devices.nic_places import check_layout
+from novacron.vm.devices.registry import validate_devices
+from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.store import image_file
@@ -27,6 +29,23 @@ async def variables_from(pools: Pools, image: Image | None, vm: Vm) -> bytes | N
         return for_vm(content, image.name, secure_boot=vm.secure_boot, keeps_keys=keeps_keys)
 
     return await trio.to_thread.run_sync(convert)
+
+
+def check_image_hardware(image: Image) -> None:
+    """Raise VmInvalidError if no VM could have the hardware in *image*. Anyone can write such a file."""
+    if (defaults := image.defaults) is None:
+        return
+    vm = Vm(name="new", **defaults.model_dump(exclude={"disk_bus", "nic_model"}))
+    try:
+        validate_devices(vm)
+        if layout := image.pci_layout:  # It takes effect in any VM with its chipset.
+            check_layout(vm.model_copy(update={"chipset": layout.chipset, "pci_layout": layout}))
+    except VmInvalidError as exc:
+        raise VmInvalidError(
+            f"cannot import {image.name}",
+            why=f"the VM's hardware at the end of the file is impossible: {exc.why or exc.what}",
+            remedy="remove the hardware with `qemu-img convert -O qcow2`",
+        ) from exc
 
 
 def check_rebuild_boots(vm: Vm, image: Image | None) -> None:

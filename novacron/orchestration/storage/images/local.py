@@ -17,6 +17,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.storage.images.names import ClusterImageNames
 from novacron.orchestration.storage.images.requests import ImportImage, ListImages
 from novacron.orchestration.storage.images.users import is_user_in
+from novacron.orchestration.vms.image_hardware import check_image_hardware
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.parsing.project_names import DEFAULT_PROJECT, full_name, project_of
 from novacron.tasks import conditions
@@ -399,6 +400,7 @@ class Images:
             )
         if task.project:
             image = image.model_copy(update={"name": full_name(task.project, image.name)})
+        check_image_hardware(image)
         known = await self._names.find_duplicate(image)
         if known and await self._is_spare_copy(image, known):
             await self._remove(RemoveImage(id=task.id, pool=received.pool))

@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 import struct
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
-from pydantic import ValidationError
+from pydantic import Field, ValidationError
 
 from novacron.files.stored import Stored
 from novacron.units import KIB, MIB
@@ -30,7 +30,8 @@ MAX_VARIABLES_BYTES: Final = 4 * MIB
 class Trailer(Stored):
     """Its fields are those of :class:`Image`."""
 
-    source: str
+    source: Annotated[str, Field(pattern=r"^VM [ -~]{1,250}$")]
+    """An upload may claim any, so it is short, and cannot pass for a URL."""
     defaults: ImageDefaults
     pci_layout: PciLayout | None = None
     variables_bytes: int = 0

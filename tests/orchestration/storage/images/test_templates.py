@@ -19,6 +19,8 @@ from novacron.vm.devices.firmware import variables_file
 from novacron.vm.devices.nic_names import udev_name
 from novacron.vm.devices.nic_places import proxmox_place, with_former_places
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
+from novacron.vm.pci_layout import NicPlace, PciLayout
+from novacron.vm.storage.images import trailer
 from novacron.vm.uefi import keys
 from novacron.vm.uefi.variable_store import Variable, read_variables, with_variables
 from tests.orchestration.disk_contents import assert_clean
@@ -38,6 +40,7 @@ from tests.orchestration.qemu_host import (
 )
 from tests.orchestration.storage.images.conftest import ANN, files, imported, listed
 from tests.orchestration.storage.test_snapshots import die, idle
+from tests.vm.test_image_defaults import DEFAULTS
 from tests.vm.uefi.test_imported import END, PCI, SCSI, node, text
 from tests.vm_names import vm_named
 
@@ -196,6 +199,28 @@ async def test_what_cannot_work_is_refused_before_the_copy(host, monkeypatch):
         with pytest.raises(VmUnavailableError, match="older release"):
             await image_of(parts, "other")
         assert [task["kind"] for task in parts.tasks.list()].count("image.create") == 1
+
+
+@pytest.mark.parametrize(
+    ("changes", "nic_path", "why"),
+    [
+        ({"firmware": "bios"}, ((3, 0),), "Secure Boot requires UEFI"),
+        ({}, (), "no such address"),
+        ({}, ((99, 0),), "no such address"),
+    ],
+)
+async def test_an_upload_with_impossible_hardware_is_refused(
+    host, tmp_path, changes, nic_path, why
+):
+    qemu_img("create", "-f", "qcow2", path := tmp_path / "disk", "1M")
+    layout = PciLayout(chipset="i440fx", nics=[NicPlace(number=0, path=nic_path)])
+    defaults = DEFAULTS.model_copy(update=changes)
+    trailer.append(path, trailer.Trailer(source="VM a", defaults=defaults, pci_layout=layout), b"")
+    qemu_img("check", path)
+    async with host.running() as parts:
+        with pytest.raises(AssertionError, match=why):
+            await bring(parts, "forged", path, "disk")
+        assert not [*parts.inventory.images, *files(parts)]
 
 
 async def test_a_cancelled_task_leaves_no_file_and_no_overlay(host, monkeypatch):
