@@ -15,7 +15,7 @@ from novacron.api.logins.accounts import Accounts, existing
 from novacron.api.logins.directory import users
 from novacron.api.logins.directory.connection import is_sendable
 from novacron.api.logins.directory.lockout import Failures, Lockout, Policy
-from novacron.api.logins.directory.reader import Person, Reader
+from novacron.api.logins.directory.reader import Membership, Person, Reader
 from novacron.api.logins.directory.servers import Servers
 from novacron.api.logins.errors import (
     DirectoryUnavailableError,
@@ -157,7 +157,7 @@ class _Check(OutsidePassword):
     ) -> None:
         self._accounts, self._servers, self._reader = accounts, servers, reader
         self._lockout, self._policy, self._person, self._attempt = lockout, policy, person, attempt
-        self._groups: set[str] = set()
+        self._groups = Membership(set(), {})
         # No user's name has a colon.
         self.name = users.name_for(accounts, person) if person else ":"
         self.identity = f"id:{person.id}" if person else f"name:{typed}"

@@ -54,6 +54,14 @@ class Person(Record):
     entry: Entry
 
 
+class Membership(Record):
+    """The groups of one person."""
+
+    names: set[str]
+    shared: dict[str, str]
+    """Further names, each with the DN of a group that has it too and does not hold the person."""
+
+
 class Reader:
     """Reads as the service account. Its methods raise DirectoryUnavailableError."""
 
@@ -74,6 +82,7 @@ class Reader:
         # A reader lasts for one login or one recheck, in which many people share their groups.
         self._names_of_sids: dict[bytes, list[str]] = {}
         self._parents: dict[str, list[Entry]] = {}
+        self._groups_called: dict[bytes, set[str]] = {}
 
     @classmethod
     async def open(cls, connection: Connection, settings: Directory) -> Reader:
@@ -119,10 +128,10 @@ class Reader:
             "check the base, the user filter and the name attribute, and what the service account may read",
         )
 
-    async def groups_of(self, person: Person) -> set[str]:
-        """Return the names of the person's groups: also the primary one, and those that hold them."""
+    async def groups_of(self, person: Person) -> Membership:
+        """Return the person's groups: also the primary one, and those that hold them."""
         if self.is_active_directory:
-            return await self._token_groups(person)
+            return Membership(await self._token_groups(person), {})  # A domain's names are unique.
         entry = person.entry
         terms = [*_holds(entry.dn), *(_equals("memberUid", uid) for uid in entry.texts("uid"))]
         terms += [_equals("gidNumber", gid) for gid in entry.texts("gidNumber")]
@@ -140,7 +149,22 @@ class Reader:
             waiting += self._parents[group.dn]
         if not (names := {name for group in seen.values() for name in group.texts("cn")}):
             await self.check_shows_groups()
-        return names
+        await self._find_groups_called(names)
+        shared = {
+            name: min(others)
+            for name in names
+            if (others := self._groups_called.get(fold(name), set()) - seen.keys())
+        }
+        return Membership(names - shared.keys(), shared)
+
+    async def _find_groups_called(self, names: Iterable[str]) -> None:
+        for batch in _batches([name for name in names if fold(name) not in self._groups_called]):
+            groups = await self._groups(_any(_equals("cn", name) for name in batch))
+            found: dict[bytes, set[str]] = {fold(name): set() for name in batch}
+            for group in groups:
+                for name in found.keys() & map(fold, group.texts("cn")):
+                    found[name].add(group.dn)
+            self._groups_called |= found
 
     async def check_shows_groups(self) -> None:
         """Raise unless the service account can read some group, and who is in it."""
@@ -242,6 +266,11 @@ class Reader:
         attributes = ["objectSid", _ACCOUNT] if self.is_active_directory else ["cn"]
         both = ldap.FilterAnd([_any(_equals("objectClass", one) for one in classes), filter])
         return await self.connection.search(self._group_base, both, attributes, first=first)
+
+
+def fold(group: str) -> bytes:
+    """Bytes fold only ASCII, so no other letter can pass for one of a mapped name."""
+    return group.encode().lower()
 
 
 def parse_filter(text: str) -> ldap.LDAPFilter:

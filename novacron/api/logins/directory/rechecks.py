@@ -16,7 +16,7 @@ import trio
 from novacron.api.logins.accounts import Account, Accounts, Changes
 from novacron.api.logins.directory import users
 from novacron.api.logins.directory.connection import IncompleteAnswerError
-from novacron.api.logins.directory.reader import Reader
+from novacron.api.logins.directory.reader import Membership, Reader
 from novacron.api.logins.directory.servers import Servers
 from novacron.api.logins.errors import DirectoryUnavailableError
 from novacron.api.logins.records import USERS, DirectoryState, User
@@ -38,7 +38,7 @@ class Report(Record):
 
     user: User  # The record before the directory was asked.
     state: DirectoryState
-    groups: set[str]
+    groups: Membership
 
 
 class Survey(Record):
@@ -60,13 +60,14 @@ async def survey(known: Mapping[str, User], reader: Reader, *, believe: bool = F
             )
     reports, problem = {}, None
     for name, user in known.items():
-        person = people.get(user.subject)
+        person, groups = people.get(user.subject), Membership(set(), {})
         try:
-            groups = await reader.groups_of(person) if person and person.state == "active" else ()
+            if person and person.state == "active":
+                groups = await reader.groups_of(person)
         except IncompleteAnswerError as exc:
             problem = exc
         else:
-            reports[name] = Report(user, person.state if person else "removed", set(groups))
+            reports[name] = Report(user, person.state if person else "removed", groups)
     return Survey(reports, problem)
 
 

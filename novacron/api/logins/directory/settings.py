@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from novacron.api.logins.accounts import QUORUM_TIMEOUT_SECONDS, Accounts, quorum_needed
 from novacron.api.logins.directory import users
 from novacron.api.logins.directory.connection import parse_server
-from novacron.api.logins.directory.reader import Reader, parse_filter
+from novacron.api.logins.directory.reader import Membership, Reader, fold, parse_filter
 from novacron.api.logins.directory.rechecks import Rechecks, Survey, survey
 from novacron.api.logins.directory.servers import (
     SECRET_CONTEXT,
@@ -28,7 +28,7 @@ from novacron.api.logins.errors import (
 from novacron.api.logins.last_administrator import check_an_administrator_stays
 from novacron.api.logins.ledger import Attempt, Ledger
 from novacron.api.logins.person import project_roles
-from novacron.api.logins.records import DIRECTORIES, DIRECTORY_KEY, USERS, Directory
+from novacron.api.logins.records import DIRECTORIES, DIRECTORY_KEY, GROUPS, USERS, Directory
 from novacron.cluster.state.store import Revision
 from novacron.tasks import conditions
 
@@ -121,7 +121,9 @@ class DirectoryAdministration:
             policy = await reader.lockout_policy()
             if policy.threshold:
                 result["lockout_threshold"], result["lockout_window_seconds"] = policy
-            result["person"] = await self._forecast(reader, typed) if typed else None
+            if typed:
+                result["person"], groups = await self._forecast(reader, typed)
+                result["problem"], result["remedy"] = self._explain_shared_names(groups)
             if problem := (await survey(dict(present[:SAMPLE]), reader)).problem:
                 raise problem
 
@@ -134,7 +136,9 @@ class DirectoryAdministration:
             result["problem"], result["remedy"] = exc.why, exc.remedy
             return result
 
-    async def _forecast(self, reader: Reader, typed: str) -> responses.DirectoryPerson:
+    async def _forecast(
+        self, reader: Reader, typed: str
+    ) -> tuple[responses.DirectoryPerson, Membership]:
         found = await reader.find(typed)
         if len(found) != 1:
             raise AccountNotFoundError(
@@ -154,19 +158,31 @@ class DirectoryAdministration:
         except (NoAccessError, AccountConflictError) as exc:
             refusal = exc
         is_shadowed = not accounts.is_for_directory(person.name.lower())
-        return {
+        forecast: responses.DirectoryPerson = {
             "dn": person.entry.dn,
             "id": person.id,
             "state": person.state,
             "login_name": f"{person.name}@{reader.domain}" if is_shadowed else person.name,
             "user": name,
             "is_new": known is None,
-            "groups": sorted(groups),
+            "groups": sorted([*groups.names, *groups.shared]),
             "cluster_role": rights.role.value if rights and rights.role else None,
             "projects": project_roles(rights.projects) if rights else [],
             "refusal": f"{refusal.what}: {refusal.why}" if refusal else None,
             "remedy": refusal.remedy if refusal else None,
         }
+        return forecast, groups
+
+    def _explain_shared_names(self, groups: Membership) -> tuple[str | None, str | None]:
+        """Return the problem and the remedy if a mapped name stands for several groups."""
+        mapped = {fold(group.name) for group in self._accounts.view(GROUPS).values()}
+        for name, other in sorted(groups.shared.items()):
+            if fold(name) in mapped:
+                return (
+                    f"several groups are called {name}, and the person is not in {other}; only those who are in all of them gain its role",
+                    "rename one of the groups, or narrow --group-base",
+                )
+        return None, None
 
     def _check_nobody_loses_access(self, found: Survey) -> None:
         """Refuse what a mistyped base or filter would do. Who is disabled loses it in any case."""

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
 
 from novacron.api.logins.accounts import Accounts, new_generation, without_logins
 from novacron.api.logins.claims import MAX_GROUPS_PER_USER, is_group_name, plain_name
-from novacron.api.logins.directory.reader import Person
+from novacron.api.logins.directory.reader import Membership, Person, fold
 from novacron.api.logins.errors import AccountConflictError, NoAccessError
 from novacron.api.logins.namesakes import MAX_STEM_CHARS
 from novacron.api.logins.records import DIRECTORY_ISSUER, GROUPS, USERS, DirectoryState, User
@@ -30,7 +29,7 @@ def name_for(accounts: Accounts, person: Person) -> str:
 
 
 def arriving(
-    accounts: Accounts, name: str, known: User | None, person: Person, groups: Iterable[str]
+    accounts: Accounts, name: str, known: User | None, person: Person, groups: Membership
 ) -> User:
     """Return the record of a person who logs in, given the one that has their *name*."""
     if person.state != "active":
@@ -55,9 +54,9 @@ def arriving(
     return updated(accounts, known, "active", groups)
 
 
-def updated(accounts: Accounts, user: User, state: DirectoryState, groups: Iterable[str]) -> User:
+def updated(accounts: Accounts, user: User, state: DirectoryState, groups: Membership) -> User:
     """Return *user* as the directory now has them. Without groups, they have no rights."""
-    kept = _groups_to_store(accounts, groups) if state == "active" else ()
+    kept = _groups_to_store(accounts, user, groups) if state == "active" else ()
     if (state, kept) == (user.directory_state, user.groups):
         return user
     after = user.model_copy(update={"groups": kept, "in_directory": state})
@@ -66,12 +65,17 @@ def updated(accounts: Accounts, user: User, state: DirectoryState, groups: Itera
     return after if keeps_logins else without_logins(after)
 
 
-def _groups_to_store(accounts: Accounts, groups: Iterable[str]) -> tuple[str, ...]:
+def _groups_to_store(accounts: Accounts, user: User, groups: Membership) -> tuple[str, ...]:
     """Spell them as ``group map`` did, since a directory ignores letter case; those come first."""
-    # Bytes fold only ASCII, so no other letter can pass for one of a mapped name.
-    folded = {name.encode().lower(): name for name in sorted(groups) if is_group_name(name)}
+    folded = {fold(name): name for name in sorted(groups.names) if is_group_name(name)}
     names = sorted(group.name for group in accounts.view(GROUPS).values())
-    mapped = [name for name in names if name.encode().lower() in folded]
+    # Whoever creates a second group of a mapped name neither gains its role nor ends it for others.
+    shared = set(map(fold, groups.shared))
+    mapped = [
+        name
+        for name in names
+        if fold(name) in folded or (fold(name) in shared and name in user.groups)
+    ]
     for name in mapped:
-        folded.pop(name.encode().lower(), None)
+        folded.pop(fold(name), None)
     return tuple(sorted([*mapped, *folded.values()][:MAX_GROUPS_PER_USER]))

@@ -171,6 +171,32 @@ async def test_a_person_is_one_user_with_nested_and_primary_groups(
         await set_up(pair.a, server)
 
 
+@pytest.mark.parametrize("server", [Slapd], indirect=True)
+async def test_a_second_group_of_a_mapped_name_neither_gives_its_role_nor_ends_it(
+    node: Node, server: Directory
+) -> None:
+    admin = await set_up(node, server)
+    server.add_group("Owners")
+    await admin.ok("POST /groups/map", group="owners", role="admin")
+    server.add_user("olive", groups=["Owners"])
+    server.add_user("wiki", groups=["Staff"])
+    olive, wiki = await with_token(node, "olive"), await with_token(node, "wiki")
+    other = f"cn=OWNERS,ou=people,{server.base}"
+    server.add(other, objectClass="groupOfNames", cn="OWNERS", member=server.dns["wiki"])
+
+    await recheck(node)
+    for visitor in (wiki[0], await Visitor(node).log_in("wiki", PASSWORD)):
+        assert (await visitor.ok("GET /whoami"))["cluster_role"] is None
+    assert await are_in(*olive, await Visitor(node).log_in("olive", PASSWORD)) == [True] * 3
+    tried = await admin.ok("POST /directory/test", name="wiki")
+    assert "several groups are called OWNERS" in tried["problem"]
+    assert tried["person"]["cluster_role"] is None
+
+    server.add_member("Owners", "wiki")
+    await recheck(node)
+    assert (await wiki[0].ok("GET /whoami"))["cluster_role"] == "admin"
+
+
 async def test_local_and_provider_users_keep_their_names(node: Node, server: Directory) -> None:
     admin, guest, accounts = await set_up(node, server), Visitor(node), services_of(node).accounts
     await admin.ok("POST /users", name="root", role="admin", password=LOCAL_PASSWORD)
