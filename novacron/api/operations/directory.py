@@ -46,8 +46,8 @@ class LdapDirectory(Group):
     async def edit(
         self, caller: Caller, request: requests.EditDirectory
     ) -> responses.DirectoryView:
-        """Change some settings of the directory, and keep the others. With a new server, the
-        password must be given again."""
+        """Change some settings of the directory, and keep the others. With a new server or CA,
+        the password must be given again."""
         return await self._change(caller, request, keep_others=True)
 
     async def _change(

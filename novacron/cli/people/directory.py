@@ -189,10 +189,10 @@ COMMANDS = [
         ),
         Command(
             "edit - Change some settings of the directory",
-            "Change the settings that are given, and keep the others. An empty value restores the default. A new\nserver needs the password again.",
+            "Change the settings that are given, and keep the others. An empty value restores the default. A new\nserver or CA needs the password again.",
             {
                 "novacron directory edit --password": "asks for the service account's new password",
-                "novacron directory edit --directory-ca corp-ca.pem": "",
+                "novacron directory edit --directory-ca corp-ca.pem --password": "",
             },
             edit_directory,
             option("--servers URL", "all servers, in place of today's", nargs="+"),

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 
 SAMPLE: Final = 50
 """The users whom a test looks up, so that it is quick however many there are."""
+_GLOBAL_CATALOG_PORTS: Final = (3268, 3269)
+_GIVE_AGAIN: Final = "give the password again, with --password or --password-file"
 _CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
@@ -237,7 +239,15 @@ def _normalized(fields: Mapping[str, Any]) -> Directory:
     certificates = "\n".join(_CERTIFICATE.findall("\n".join(wanted.ca_certificate.splitlines())))
     if wanted.ca_certificate and not certificates:
         raise unreadable_ca_error()
-    servers = tuple(dict.fromkeys(str(parse_server(one)) for one in wanted.servers))
+    parsed = [parse_server(one) for one in wanted.servers]
+    for server in parsed:
+        if server.port in _GLOBAL_CATALOG_PORTS:
+            raise AccountInvalidError(
+                f"cannot use the global catalog {server}",
+                why="it mixes the groups of all domains, and does not show when an account expires",
+                remedy="name the domain controller without a port",
+            )
+    servers = tuple(dict.fromkeys(map(str, parsed)))
     return wanted.model_copy(update={"servers": servers, "ca_certificate": certificates})
 
 
@@ -248,7 +258,15 @@ def _check_password_stays(before: Directory, after: Directory) -> None:
         raise AccountInvalidError(
             "cannot keep the service account's password for a new server",
             why=f"{added[0]} would receive it",
-            remedy="give the password again, with --password or --password-file",
+            remedy=_GIVE_AGAIN,
+        )
+    # Without certificates, the hosts' CAs are trusted.
+    old, new = (set(_CERTIFICATE.findall(one.ca_certificate)) or {""} for one in (before, after))
+    if new - old:
+        raise AccountInvalidError(
+            "cannot keep the service account's password for a new CA",
+            why="any server that this CA vouches for could receive it",
+            remedy=_GIVE_AGAIN,
         )
 
 

@@ -64,6 +64,25 @@ async def test_an_empty_password_reaches_no_server_and_a_name_stays_text(
         assert ldap.FilterAnd([ldap.FilterEquality("uid", name.encode())]) in mock.filters
 
 
+@pytest.mark.slow
+async def test_the_stored_password_goes_to_no_server_that_a_new_ca_vouches_for(
+    node: Node, tmp_path: Path
+) -> None:
+    admin = admin_of(node)
+    async with mock_directory(tmp_path / "a") as mock, mock_directory(tmp_path / "b") as other:
+        await admin.ok("POST /directory", **mock.request())
+        own, new = mock.request()["ca_certificate"], other.request()["ca_certificate"]
+        for ca in (new, own + new, ""):
+            body = {"servers": [other.url], "ca_certificate": ca}
+            assert "for a new CA" in (await admin.send("PATCH /directory", body)).text
+        assert other.binds == []
+        await admin.ok("PATCH /directory", ca_certificate=own + new, bind_password="x")
+        await admin.ok("PATCH /directory", ca_certificate=own)
+
+        catalog = {"servers": ["ldaps://127.0.0.1:3269"]}
+        assert "global catalog" in (await admin.send("PATCH /directory", catalog)).text
+
+
 async def test_no_password_is_sent_without_verified_tls(tmp_path: Path) -> None:
     async with mock_directory(tmp_path / "plain", has_tls=False) as plain:
         assert "refuses StartTLS" in await problem_with(plain)
