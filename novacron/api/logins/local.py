@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import unicodedata
 from collections.abc import AsyncIterator, Callable
 from functools import partial
@@ -52,13 +53,15 @@ MAX_WAITING_HASHES: Final = 16
 MAX_WAITING_PROOFS: Final = 4  # Of one user with one standing.
 MAX_FAMILIAR_ADDRESSES: Final = 8
 
+_STORABLE_NAME: Final = re.compile("[!-~]+")
+"""A login takes other names for the directory's sake, which the cluster state refuses as keys."""
 _NOT_OF_THE_USER: Final = (
     "it is neither the authenticator app's current code nor an unused recovery code"
 )
 _NOT_OF_NEW_KEY: Final = "it is not the current code of the new key"
 
-_NO_PASSWORD: Final = Credentials(password_hash="none")
-"""What a user of the directory begins with. No password matches it, in any release."""
+_NO_PASSWORD: Final = Credentials(password_hash="none$2$1$1$00$none")
+"""What a user of the directory begins with. It has a hash's form, but no password matches it."""
 
 _Result = TypeVar("_Result")
 
@@ -292,14 +295,14 @@ class LocalUsers:
         outside: OutsidePassword | None,
     ) -> AsyncIterator[_UseCode]:
         """Check the password. A LoginRefusedError within counts as a failed guess too."""
-        has_state = await self._accounts.load() is not None
+        may_exist = await self._accounts.load() is not None and _STORABLE_NAME.fullmatch(name)
         known = self._accounts.view(USERS).get(name)
         # With the generation, a reset also lifts the limits.
         identity = outside.identity if outside else name
         budget = f"{identity} {known.generation if known else ''}"
         with self._throttle.attempt(budget, source, standing):
             async with self._proofs.enter((identity, standing)):
-                stored = (await self._accounts.read(name)).credentials if has_state else None
+                stored = (await self._accounts.read(name)).credentials if may_exist else None
                 if outside is None:
                     stored = await self._verify(proof.password, stored, standing)
                 else:

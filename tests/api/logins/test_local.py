@@ -14,7 +14,7 @@ import trio
 from trio_websocket import ConnectionClosed, WebSocketConnection
 
 from novacron.api import Api
-from novacron.api.logins import checks, ledger, throttle
+from novacron.api.logins import checks, ledger, local, throttle
 from novacron.api.logins.records import LOGINS, USERS, User
 from novacron.api.logins.relay import METHOD, RelayedRequest, RelayedResponse
 from novacron.api.operations import people
@@ -27,6 +27,7 @@ from novacron.http import asgi
 from novacron.log.redaction import mask
 from novacron.network import Network
 from novacron.security import Role
+from novacron.security.access import passwords
 from tests.api.calling import calling, on_record, records
 from tests.api.grpc.client import Client, connected, failure
 from tests.api.logins.people import HOME, PASSWORD, SEED, Visitor, admin_of, services_of, totp
@@ -455,3 +456,16 @@ async def test_a_cluster_backup_returns_users_on_request_and_without_secrets(nod
     assert await admin.code("POST /users/ada/reset", totp_secret="") == "login.invalid"
     await admin.ok("POST /users/ada/reset", password=PASSWORD)
     await Visitor(node).log_in("ada")
+
+
+async def test_a_name_that_no_local_user_can_have_is_refused_like_a_wrong_password(
+    node: Node,
+) -> None:
+    await admin_of(node).ok("POST /users", name="root", role="admin", password=PASSWORD)
+    for name in ("my secret words", "zoë", "CORP\\root", " ", "x" * 256):
+        assert await Visitor(node).refusal(name, PASSWORD) == "login.refused", name
+
+
+def test_earlier_releases_can_check_a_password_against_a_user_of_the_directory() -> None:
+    # They pass the stored hash to this function as it is.
+    assert not passwords.verify_password("none", local._NO_PASSWORD.password_hash)

@@ -43,6 +43,7 @@ def server(
         running.add_group("Staff")
         running.add_group("Platform", groups=["Staff"])
         running.add_member("Platform", "Staff")  # A cycle.
+        running.add_user("somebody")  # A directory without people is refused.
         yield running
 
 
