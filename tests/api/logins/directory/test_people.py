@@ -148,6 +148,8 @@ async def test_a_person_is_one_user_with_nested_and_primary_groups(
 
     # A server that hangs delays no local user, although both come from one address by one voter.
     await admin.ok("POST /users", name="root", role="admin", password=LOCAL_PASSWORD)
+    # Until b has heard of the user, it takes the name for one of the directory.
+    await until(lambda: "root" in services_of(pair.b).accounts.view(USERS))
     hanging, lanes = stranger(pair.b), services_of(pair.b).relay._kinds
     with server.silent():
         async with trio.open_nursery() as nursery:
