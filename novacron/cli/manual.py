@@ -27,14 +27,14 @@ COMMAND_GROUPS = {
         ),
         "This node": (
             "status doctor logs config boot stop",
-            "reload health alerts events components environment database",
+            "reload health alerts events components database keys",
         ),
         "File transfers and links": ("send receive", "transfers peers links mode dwcp hde ml"),
         "Security": (
             "token audit",
-            "user group provider directory logins access certificate pki keys",
+            "user group provider directory logins access certificate pki",
         ),
-        "Other": ("", "help version completion support proto"),
+        "Other": ("", "help version completion support environment proto"),
     },
     "novacron vm": {
         "Lifecycle": (
