@@ -24,6 +24,7 @@ from novacron.cli.output.tables import cell, table
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import SHORT_ID_LENGTH
 from novacron.cli.times import format_time, parse_time
+from novacron.parsing.project_names import short_name
 from novacron.system import exits
 
 if TYPE_CHECKING:
@@ -75,7 +76,7 @@ def _describe(args: argparse.Namespace, disks: SavedDisks) -> str:
     vm = shortener(disks.client, [listing["vm_name"]])(listing["vm_name"])
     what = "the copy"
     if backup := listing["disks"]["source"]:
-        what = f"backup {backup[:SHORT_ID_LENGTH]}"
+        what = f"backup {short_name(backup)[:SHORT_ID_LENGTH]}"
     elif args.snapshot is not None:
         what = f"snapshot {args.snapshot}"
     return cell(f"{what} of {vm} ({format_time(listing['created_at'], precise=True)})")

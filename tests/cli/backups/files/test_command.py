@@ -252,3 +252,9 @@ def test_a_terminal_gets_a_file_as_text_and_no_archive(node, capsysbinary, monke
     assert capsysbinary.readouterr().out.decode() == "größtes\t\\x1b[2J\n\\xff"
     with pytest.raises(NovaCronError, match="tar archive to a terminal"):
         files("/etc", "-o", "-")
+
+
+def test_a_projects_backup_is_named_by_the_start_of_its_id(node, capsys, monkeypatch):
+    monkeypatch.setitem(DISKS, "source", f"webshop_{DISKS['source']}")
+    files()
+    assert capsys.readouterr().out.startswith("backup 8973b1ee of web ")
