@@ -160,6 +160,7 @@ class SnapshotOrigin(Origin):
     def __init__(self, host: Host, shared: SharedVolumes, vm: Vm, snapshot: Snapshot) -> None:
         self._inventory, self._pools, self._shared = host.inventory, host.pools, shared
         self._vm, self._snapshot = vm, snapshot
+        self._bases: dict[tuple[str, str], tuple[str, ...]] = {}
         pinned = _NO_DISKS.copy()
         pinned.update({"vm": vm.id, "snapshot": snapshot.id})
         title = f"snapshot {snapshot.name} of {vm.name}"
@@ -187,6 +188,7 @@ class SnapshotOrigin(Origin):
                             remedy=f"read a backup, or boot a clone: novacron vm clone {self.vm_name} NEW --snapshot {self._snapshot.name}",
                         )
                     size_bytes = (await driver.info(file)).size_bytes
+                    self._bases[pool, file] = await driver.export_basis(file)
                     export = await stack.enter_async_context(driver.open_export(file))
                     disks.append((name, size_bytes, export))
                 yield await _export(place, disks)
@@ -212,6 +214,10 @@ class SnapshotOrigin(Origin):
 
     async def confirm(self) -> None:
         await self._shared.confirm_read(self._vm)
+        for (pool, file), basis in self._bases.items():
+            if await driver_for(self._pools, pool).export_basis(file) != basis:
+                why = f"its disk in pool {pool} was flattened while it was read"
+                raise VmConflictError(self.what, why=why, remedy="try again")
         self.check()
 
 

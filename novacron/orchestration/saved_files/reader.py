@@ -27,6 +27,7 @@ from novacron.units import VmId
 from novacron.vm.errors import (
     VmConflictError,
     VmInvalidError,
+    VmNotFoundError,
     VmUnavailableError,
     VmUnresponsiveError,
 )
@@ -170,7 +171,13 @@ class Reader:
                 with trio.move_on_after(wait_seconds):
                     await self._settled.wait()
                 self._raise_failure()
-                yield self._client
+                try:
+                    yield self._client
+                except (VmConflictError, VmNotFoundError):
+                    # Disks that read as zeros look damaged, or lack the file.
+                    if self.failure is None:
+                        await self._confirm()
+                    raise
                 self._raise_failure()
             except NovaCronError as exc:
                 error = self.failure or self._cause_of(exc)
@@ -184,6 +191,14 @@ class Reader:
                 self._requests.remove(scope)
                 self.used_at = trio.current_time()
         self._raise_failure()
+
+    async def _confirm(self) -> None:
+        """What the guest has read stays in its cache, so a reader that may have read wrongly ends."""
+        try:
+            await self.origin.confirm()
+        except NovaCronError as exc:
+            self.fail(exc)
+            raise
 
     def _raise_failure(self) -> None:
         if self.failure is not None:
@@ -217,7 +232,7 @@ class Reader:
             page = await self._started(client).page(
                 request.volume, path, after=after, limit=request.limit
             )
-            await self.origin.confirm()
+            await self._confirm()
         return {
             "path": names.format_path(path),
             "entries": [*map(_entry_view, page.entries)],
@@ -261,7 +276,7 @@ class Reader:
                     # Not the reader's own directory, in which its QEMU could swap the file.
                     spool = self._host.hypervisor.launcher.run_root
                     await downloads.write_zip(top, pieces, output, spool)
-            await self.origin.confirm()
+            await self._confirm()
             await output.flush()
         return output.left_out()
 

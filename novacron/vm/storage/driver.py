@@ -559,6 +559,13 @@ class PoolDriver(PoolStorage, ABC):
     ) -> contextlib.AbstractAsyncContextManager[DiskReader]:
         """Read an idle volume without locking it. Extents show *bitmap*, or else allocation."""
 
+    async def export_basis(self, name: str) -> tuple[str, ...]:
+        """Return what an export relies on without holding it. Raises VmError if the volume is gone.
+
+        What an export has read is right if this is the same as before it was opened.
+        """
+        return ()
+
     @abstractmethod
     async def data_bytes(self, name: str) -> int:
         """Return the stored bytes of a volume or image without its holes; 0 if it is missing."""

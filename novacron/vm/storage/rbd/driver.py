@@ -432,6 +432,12 @@ class RbdDriver(PoolDriver):
         # The reader has no watch, so a snapshot that is removed under it reads as zeros.
         await self._snapshots.require_existing(entry.image, entry.snapshot, since)
 
+    async def export_basis(self, name: str) -> tuple[str, ...]:
+        # An export misses that its image is flattened, and then reads a removed parent as zeros.
+        entry = await self._get(name)
+        await self._snapshots.require_existing(entry.image, entry.snapshot)
+        return tuple(await self._call("ancestors", entry.image))
+
     async def stage(
         self,
         name: str,

@@ -229,6 +229,16 @@ class Session:
     def snapshots(self, image: str) -> list[str]:
         return [one["name"] for one in self._open(image, "").list_snaps()]
 
+    def ancestors(self, image: str) -> list[str]:
+        """Return the ids of the images that a clone reads through, also of those in Ceph's trash."""
+        found = []
+        with contextlib.suppress(self._rbd.ImageNotFound):  # The last one has no parent.
+            found.append(self._open(image, "").parent_id())
+            while True:
+                with self._rbd.Image(self._io, image_id=found[-1], read_only=True) as parent:
+                    found.append(parent.parent_id())
+        return found
+
     def remove_snapshot(self, image: str, snapshot: str) -> None:
         with contextlib.suppress(self._rbd.ImageNotFound):
             self._open(image).remove_snap(snapshot)
