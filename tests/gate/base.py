@@ -81,8 +81,12 @@ class Checkout:
     def parts(self) -> dict[str, str]:
         """The commit at which each test file has passed in a part of a full run."""
         parts = self._read_table(PARTS)
-        valid = set(filter(self._slow_tests_still_count, set(parts.values())))
-        return {test: commit for test, commit in parts.items() if commit in valid}
+        slower = {commit: self._made_slow_since(commit) for commit in set(parts.values())}
+        return {
+            test: commit
+            for test, commit in parts.items()
+            if not any(Path(test).is_relative_to(path) for path in slower[commit])
+        }
 
     def changed_since_parts(self) -> dict[str, set[str]]:
         parts = self.parts()
@@ -105,15 +109,16 @@ class Checkout:
     def _is_known(self, commit: str) -> bool:
         return bool(re.fullmatch("[0-9a-f]{40}", commit)) and self.descends_from(commit)
 
-    def _slow_tests_still_count(self, commit: str) -> bool:
-        """They do unless tests have become slow ones since. A new main path only takes one away."""
+    def _made_slow_since(self, commit: str) -> set[Path]:
+        """The paths that may have slow tests which a run at *commit* left to the quick suite."""
         if self.still_counts(commit):
-            return True
+            return set()
         if not (self._is_known(commit) and self._paths("ls-tree", commit, SUITES)):
-            return False
+            return {Path("tests")}
         was_slow, was_main = _read_suites(self._git("show", f"{commit}:{SUITES}"))
         is_slow, is_main = _read_suites((self.root / SUITES).read_text())
-        return is_slow <= was_slow and was_main <= is_main
+        moved = (is_slow - was_slow) | (was_main - is_main)
+        return {Path("tests", path.partition("::")[0]) for path in moved}
 
     def base(self) -> str | None:
         """None if there is none in this clone's history, as in a shallow one."""

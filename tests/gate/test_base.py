@@ -129,14 +129,20 @@ def test_the_parts_begin_anew_when_tests_move_between_the_suites(checkout):
 
 @pytest.mark.parametrize(
     ("slow", "main", "counts"),
-    [(["a"], ["a/x", "a/y"], True), (["a"], [], False), (["a", "b"], ["a/x"], False)],
+    [
+        (["a"], ["vm/test_a.py::test_x", "a/y"], True),
+        (["a"], [], False),
+        (["a", "vm"], ["vm/test_a.py::test_x"], False),
+        (["a", "vm/test_a.py"], ["vm/test_a.py::test_x"], False),
+        (["a", "v", "vm/test_c.py"], ["vm/test_a.py::test_x"], True),
+    ],
 )
-def test_a_published_part_counts_until_tests_become_slow(checkout, slow, main, counts):
+def test_a_published_part_counts_until_tests_of_its_file_become_slow(checkout, slow, main, counts):
     def suites(slow, main):
         return {"tests/suites.toml": f"slow_paths = {slow}\n[main_paths]\none = {main}\n"}
 
     (checkout.root / "tests").mkdir()
-    commit(checkout, **suites(["a"], ["a/x"]))
+    commit(checkout, **suites(["a"], ["vm/test_a.py::test_x"]))
     progress = Progress(checkout)
     progress.record([A], (), {})
     progress.publish_parts(CHECKS)
