@@ -113,6 +113,8 @@ async def test_each_node_resolves_a_request_once(pair, monkeypatch, node):
     a, b = pair
     await {"a": b, "b": a}[node].admission.cordon.set("")
     await a.neighbours.query_changes()
+    # The last choice is asked at once. A node whose report changes when asked is ranked again.
+    await made(a, "first", start=False)
     checks = []
     for parts in pair:
         reservations = parts.context.hooks.nic_claims.loaded
