@@ -562,7 +562,8 @@ class PoolDriver(PoolStorage, ABC):
     async def export_basis(self, name: str) -> tuple[str, ...]:
         """Return what an export relies on without holding it. Raises VmError if the volume is gone.
 
-        What an export has read is right if this is the same as before it was opened.
+        What an export has read is right if this is the same as before it was opened. Closing the
+        export checks that, so this is for callers that pass the data on as final before then.
         """
         return ()
 

@@ -275,7 +275,7 @@ class RbdDriver(PoolDriver):
     async def has_unmerged_overlays(self, vm_id: str, needed: Collection[str]) -> bool:
         entries = await self._entries_of(vm_id)
         obsolete = snapshots.obsolete_snapshots(snapshots.tree_of(entries), needed)
-        return bool(obsolete or snapshots.clones_to_flatten(entries))
+        return bool(obsolete or await self._snapshots.plan_flattening(entries))
 
     async def exists(self, name: str) -> bool:
         await self._require_present()
@@ -427,16 +427,22 @@ class RbdDriver(PoolDriver):
         if bitmap and not entry.bitmaps.get(bitmap):
             raise VmConflictError(f"cannot read the changes of {name}", why=f"{bitmap} was removed")
         since = entry.bitmaps.get(bitmap, "")
+        ancestors = await self._call("ancestors", entry.image, entry.snapshot)
         async with self._server.client.connected() as connection:
             yield RbdReader(connection, entry, since)
-        # The reader has no watch, so a snapshot that is removed under it reads as zeros.
+        # The reader has no watch, so a snapshot or a parent that is removed under it reads as zeros.
         await self._snapshots.require_existing(entry.image, entry.snapshot, since)
+        if await self._call("ancestors", entry.image, entry.snapshot) != ancestors:
+            raise VmConflictError(
+                f"cannot read {name} in pool {self.pool.name}",
+                why=f"RBD image {entry.image} or a parent of it was flattened while it was read",
+                remedy="try again",
+            )
 
     async def export_basis(self, name: str) -> tuple[str, ...]:
-        # An export misses that its image is flattened, and then reads a removed parent as zeros.
         entry = await self._get(name)
         await self._snapshots.require_existing(entry.image, entry.snapshot)
-        return tuple(await self._call("ancestors", entry.image))
+        return tuple(await self._call("ancestors", entry.image, entry.snapshot))
 
     async def stage(
         self,

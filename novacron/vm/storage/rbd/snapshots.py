@@ -199,8 +199,25 @@ class RbdSnapshots:
                 changes[name] = entry = entry.changed(backing=entries[lower].backing, opened=True)
         await self._index.commit(changes)
 
+    async def plan_flattening(self, entries: Mapping[str, Entry]) -> list[str]:
+        """Return the images of one VM to flatten, each after those that read through it.
+
+        librbd does not watch the parents of an open image. It misses that one is flattened, and
+        reads zeros once Ceph has freed that one's own parent. So the VM's own clones of an image are
+        flattened first, and an image that another VM reads through keeps its parent.
+        """
+        own, counts = {one.image for one in entries.values()}, dict[str, int]()
+        for image in clones_to_flatten(entries):
+            has_parent = await self._call("ancestors", image, "")
+            descendants = await self._call("descendants", image) if has_parent else []
+            if own.issuperset(descendants):
+                counts.setdefault(image, len(descendants))
+                for one in descendants:
+                    counts[one] = len(await self._call("descendants", one))
+        return sorted(counts, key=lambda image: (counts[image], image))
+
     async def flatten(self, prefix: str) -> None:
-        for image in sorted(clones_to_flatten(await self._index.list(prefix))):
+        for image in await self.plan_flattening(await self._index.list(prefix)):
             await self._call("flatten", image)
             users = await self._index.users(image)
             await self._index.commit({name: one.changed(parent="") for name, one in users.items()})

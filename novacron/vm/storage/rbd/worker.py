@@ -229,15 +229,28 @@ class Session:
     def snapshots(self, image: str) -> list[str]:
         return [one["name"] for one in self._open(image, "").list_snaps()]
 
-    def ancestors(self, image: str) -> list[str]:
+    def ancestors(self, image: str, snapshot: str) -> list[str]:
         """Return the ids of the images that a clone reads through, also of those in Ceph's trash."""
-        found = []
-        with contextlib.suppress(self._rbd.ImageNotFound):  # The last one has no parent.
-            found.append(self._open(image, "").parent_id())
+        found: list[str] = []
+        # The last one has no parent.
+        with contextlib.suppress(self._rbd.ImageNotFound), contextlib.ExitStack() as stack:
+            child = self._open(image, snapshot)
             while True:
-                with self._rbd.Image(self._io, image_id=found[-1], read_only=True) as parent:
-                    found.append(parent.parent_id())
+                found.append(child.parent_id())
+                parent = self._rbd.Image(self._io, image_id=found[-1], read_only=True)
+                stack.enter_context(parent)
+                # An emptied head has no parent, though its snapshots still have one.
+                name = child.get_parent_image_spec()["snap_name"]
+                for one in list(parent.list_snaps()):
+                    if one["name"] == name:
+                        parent.set_snap_by_id(one["id"])
+                child = parent
         return found
+
+    def descendants(self, image: str) -> list[str]:
+        """Return the images outside Ceph's trash that read through this one."""
+        listed = self._open(image, "").list_descendants()
+        return [one["image"] for one in listed if not one["trash"]]
 
     def remove_snapshot(self, image: str, snapshot: str) -> None:
         with contextlib.suppress(self._rbd.ImageNotFound):
