@@ -15,8 +15,11 @@ ROOT_NAME: Final = b"files"
 _UNPRINTABLE: Final = "\0-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\udc80-\udcff"
 """Controls, also those that reverse the direction of text, and bytes that are not UTF-8."""
 _ESCAPED: Final = re.compile(f"[%{_UNPRINTABLE}]")
-_UNPORTABLE: Final = re.compile(f'[{_UNPRINTABLE}\\\\:*?"<>|]|[. ]\\Z')
-"""Windows drops a last dot or space, so to it ``.. `` is the parent folder."""
+_UNPORTABLE: Final = re.compile(f'[{_UNPRINTABLE}\\\\:*?"<>|]|[. ]\\Z|%(?=[0-9A-Fa-f]{{2}})')
+"""Windows drops a last dot or space, so to it ``.. `` is the parent folder.
+
+A ``%`` that looks like an escape is escaped too, or ``a%3Ab`` would get the name of ``a:b``.
+"""
 
 
 def _as_percent(match: re.Match[str]) -> str:

@@ -28,12 +28,16 @@ def test_a_portable_name_is_one_name_under_windows(name):
     text = names.portable(name)
     assert PureWindowsPath(text).parts == (text,)
     assert text == text.rstrip(". ")
+    assert unquote_to_bytes(text) == name  # So no two names get the same one.
 
 
 @pytest.mark.parametrize(
     ("name", "escaped", "portable"),
     [
         ("über 100%.txt".encode(), "über 100%25.txt", "über 100%.txt"),
+        (b"a:b", "a:b", "a%3Ab"),
+        (b"a%3Ab", "a%253Ab", "a%253Ab"),
+        (b"a%3ab", "a%253ab", "a%253ab"),
         (b"caf\xe9", "caf%E9", "caf%E9"),
         (b"..\\..\\x", "..\\..\\x", "..%5C..%5Cx"),
         ("a\u202etxt.exe".encode(), "a%E2%80%AEtxt.exe", "a%E2%80%AEtxt.exe"),
