@@ -134,6 +134,8 @@ class Clones:
         shared = self._overlays.shared
         reconcile = partial(self._overlays.reconciled_guest, arguments.original)
         guest = None if arguments.snapshot else await shared.as_owner(arguments.original, reconcile)
+        if arguments.snapshot:
+            await self._overlays.release_snapshots(arguments.original)
         source = self._inventory.get(arguments.original)
         snapshot = _find_snapshot_to_clone(source, arguments) if arguments.snapshot else None
         if snapshot is not None:

@@ -146,6 +146,12 @@ class Overlays:
             return None
         return guest
 
+    async def release_snapshots(self, id: VmId) -> None:
+        """Have QEMU give up the write locks that an interrupted merge has left below snapshots."""
+        # Otherwise a copy of a snapshot needs no answer from QEMU.
+        if id in self._retries and self._power.state(id).guest is not None:
+            await self.shared.as_owner(id, partial(self.reconciled_guest, id))
+
     async def resume_after_merge(self, id: VmId) -> None:
         """Resume a guest that a merge has left paused; its retry waits for the caller's task."""
         if self._is_left_paused(id):

@@ -115,6 +115,8 @@ class VmTemplates:
         shared, id = self._overlays.shared, arguments.vm
         reconcile = partial(self._overlays.reconciled_guest, id)
         guest = None if arguments.snapshot else await shared.as_owner(id, reconcile)
+        if arguments.snapshot:
+            await self._overlays.release_snapshots(id)
         vm, snapshot, disk = await self._check(arguments)
         if guest is not None:
             step = partial(capture, task, self._pools, self._overlays, vm, guest)
