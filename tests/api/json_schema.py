@@ -33,7 +33,7 @@ _LIMITS = {
         for name, kind in (("Length", "string"), ("Items", "array"), ("Properties", "object"))
     },
 }
-_ANNOTATIONS = {"title", "description", "default", "x-default", "format"}
+_ANNOTATIONS = {"title", "description", "default", "x-default", "format", "writeOnly"}
 
 
 def resolved(document: dict[str, Any], part: dict[str, Any]) -> dict[str, Any]:

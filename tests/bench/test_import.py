@@ -3,7 +3,7 @@ import json
 import pytest
 
 from bench import __main__ as entry
-from bench.vm import image_import, live_import
+from bench.vm import image_import, live_import, sparse_import
 from tests.lab.privilege import needs_lab
 from tests.sampling import soak_only
 
@@ -39,6 +39,8 @@ def test_the_empty_space_of_three_kinds_of_disk_stays_at_the_source(capsys):
     ratios = {name: one["ratio"] for name, one in result["sparse"]["disks"].items()}
     assert result["sparse_bytes_to_data"] == max(ratios.values())
     # So little data has shorter runs, for which ESXi's blocks of 1 MiB are coarse.
-    assert 1 < ratios.pop("lazy_zeroed") < 2
+    runs = sparse_import.scatter(sparse_import.SIZE_TO_DATA * 32 << 20, 32 << 20)
+    blocks = {block for start, end in runs for block in range(start >> 20, (end - 1 >> 20) + 1)}
+    assert 1 < ratios.pop("lazy_zeroed") < 1.2 * len(blocks) / 32
     assert [1 < ratio < 1.2 for ratio in ratios.values()] == [True, True]
     assert all(one["stored_bytes"] < 64 << 20 for one in result["sparse"]["disks"].values())

@@ -2,6 +2,7 @@
 
 import sqlite3
 import stat
+from contextlib import closing
 
 import pytest
 
@@ -55,7 +56,7 @@ async def test_a_damaged_file_is_kept_and_replaced_by_the_copy(records):
 async def test_the_file_of_a_newer_release_is_left_alone(records):
     await records.open()
     await records.close()
-    with sqlite3.connect(records.path) as raw:
+    with closing(sqlite3.connect(records.path)) as raw, raw:
         raw.execute("PRAGMA user_version = 99")
     raw.close()
     with pytest.raises(DatabaseSchemaError, match="newer release"):

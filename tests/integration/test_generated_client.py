@@ -165,8 +165,8 @@ def test_a_generated_client_uploads_creates_and_follows_a_migration_over_a_resta
 def read_everything(program: Program, document: dict[str, Any]) -> None:
     """The generated code parses what real nodes answer."""
     names = {"vm": "web", "image": "os", "name": "api", "key": "api.port", "model": "bandwidth"}
-    # The first is done above, and this cluster has no provider, unfinished import or backup.
-    left_out = {"vm.export", "provider.read", "vm.import.read", "saved.download"}
+    # The first is done above, and this cluster has no provider, directory, unfinished import or backup.
+    left_out = {"vm.export", "provider.read", "directory.read", "vm.import.read", "saved.download"}
     for calls in document["paths"].values():
         if (call := calls.get("get")) and call["operationId"] not in left_out:
             path = [one["name"] for one in call["parameters"] if one["in"] == "path"]

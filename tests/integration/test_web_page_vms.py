@@ -124,7 +124,9 @@ def test_the_form_has_the_defaults_of_the_command_line(
     browser.wait_for_text("The VM will be behind NAT", DIALOG)
     browser.wait_for_text("Fail-over is off", DIALOG)
     look(browser, "create-behind-nat")
-    assert is_in_sight(browser, "[name=pool], [name=on_node_loss], [name=network], .verdict")
+    assert is_in_sight(
+        browser, "[name=pool], [name=on_node_loss], [name=network], .verdict:not(:empty)"
+    )
     browser.click("Use network office")
     assert "behind NAT" not in browser.text(DIALOG)
     choose(browser, {"Name": "lan", "Start after": False})

@@ -19,7 +19,7 @@ from tests.api.vm_layer import Vm, done
 WITHOUT_A_PLAN = {
     "changes no VM, nor anything that one relies on": """
         account. alert. certificate. cluster.backup cluster.scrub cluster.test cluster.upload_backup
-        environment. grant. group. join_token. login. ml. node.doctor provider. source.add
+        directory. environment. grant. group. join_token. login. ml. node.doctor provider. source.add
         source.edit source.scan token. transfer. user. backup.verify backup.target.unlock
         site.test vm.name.release saved.""",
     "removes only data that no VM and no backup uses": "backup.target.prune pool.check",

@@ -189,7 +189,8 @@ async def test_interfaces_are_read_and_their_addresses_bounded(tmp_path: Path) -
 
     many = [f"192.0.2.{number}" for number in range(200)]
     nics = [nic("lo", "::1"), nic("Ethernet 2", "fe80::1%12", "2001:db8::1"), nic("eth1", *many)]
-    assert await _ask(tmp_path / "agent", NICS, _returns([*nics, {"name": "down"}])) == [
+    found = await _ask(tmp_path / "agent", NICS, _returns([*nics, {"name": "down"}]))
+    assert [(one.name, one.addresses, one.received, one.sent) for one in found] == [
         ("Ethernet 2", ("2001:db8::1",), 5, 6),
         ("eth1", tuple(many[: guest_agent.MAX_ADDRESSES - 1]), 5, 6),
         ("down", (), 0, 0),
@@ -206,7 +207,8 @@ async def test_the_reason_of_a_refusal_is_short_and_printable(tmp_path: Path) ->
 async def test_addresses_that_would_mean_the_host_are_dropped(tmp_path: Path) -> None:
     claimed = ["127.0.0.2", "0.0.0.0", "::", "::ffff:127.0.0.1", "FE80::1", "cafe", "192.0.2.7"]
     nic = {"name": "eth0", "ip-addresses": [{"ip-address": one} for one in claimed]}
-    assert await _ask(tmp_path / "agent", NICS, _returns([nic])) == [("eth0", ("192.0.2.7",), 0, 0)]
+    [found] = await _ask(tmp_path / "agent", NICS, _returns([nic]))
+    assert found.addresses == ("192.0.2.7",)
 
 
 async def test_output_is_whole_or_the_command_fails(
