@@ -24,7 +24,7 @@ PATHS = ("/vms", "/cluster/vms", "/cluster/vms?fresh=false")
 
 
 async def lines_of_lists(client):
-    """How often each line runs on both nodes. The least of three, without work by the clock."""
+    """How often each line runs on both nodes. The least of several runs, without background work."""
 
     def count(frame, event, argument):
         runs[-1][frame.f_code.co_filename, frame.f_lineno] += 1
@@ -33,7 +33,7 @@ async def lines_of_lists(client):
     runs, tracer = [], sys.gettrace()
     sys.settrace(lambda frame, *_: count if "/novacron/" in frame.f_code.co_filename else None)
     try:
-        for _ in range(3):
+        for _ in range(8):
             runs.append(Counter())
             for path in PATHS:
                 assert (await client.get(path)).status_code == 200

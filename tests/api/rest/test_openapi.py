@@ -18,6 +18,7 @@ from novacron.api.rest.probes import PROBES
 from novacron.api.rest.served_openapi import served_document
 from novacron.api.rest.validation import parse_query, parse_request
 from novacron.api.websocket.streams import StreamOperation, Streams
+from novacron.orchestration.saved_files.requests import OfSavedDisks
 from novacron.orchestration.sites.recovery.requests import SiteSelection
 from tests.api.calling import base_url
 from tests.api.json_schema import check_response, faults, resolved
@@ -253,6 +254,8 @@ def test_every_value_that_the_node_accepts_is_admitted(document: dict[str, Any])
         }
         if issubclass(row.request_record(), SiteSelection):  # It needs one of three fields.
             least["all"] = True
+        if issubclass(row.request_record(), OfSavedDisks):  # It needs one of three origins.
+            least["site_copy"] = "web"
         assert accepts(row, least, places), (row.name, least)
         for name in required:
             rest = {key: value for key, value in least.items() if key != name}
