@@ -163,6 +163,12 @@ def test_the_test_guest_installs_without_a_network(host: Host) -> None:
     assert host.run("ls /usr/share/novacron/test-guest").split() == ["initrd", "kernel"]
 
 
+def test_the_file_reader_installs_without_a_network(host: Host) -> None:
+    host.put_package(builds.file_reader_package())
+    host.follow("The file reader")
+    assert host.run("sudo dpkg --verify novacron-file-reader") == ""
+
+
 def test_the_package_is_complete(host: Host) -> None:
     assert host.run("sudo dpkg --verify novacron") == ""
     ids = host.run("id -u novacron; id -g novacron; id -u novacron-vm")
