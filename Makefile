@@ -16,7 +16,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
 NATIVE := $(wildcard native/*.py native/include/* native/src/*/* native/launcher/* native/loads/* native/loopback_guard/*)
 WEB := novacron/api/web
 C_FILES = $(shell find native bench guest tests -name '*.[ch]' ! -name _nc.c ! -path '*/build/*')
-PY_DIRS := novacron native tests bench guest docs setup.py
+PY_DIRS := novacron native tests bench guest tools setup.py
 
 # A developer's user-wide pip settings can break a virtual environment.
 unexport PIP_USER PIP_TARGET PIP_PREFIX PYTHONHOME PYTHONPATH VIRTUAL_ENV
@@ -179,13 +179,13 @@ docs: develop ## Regenerate the references and the schema snapshot from the code
 	@$(BIN)/python -m novacron.config.reference >/dev/null
 	@$(BIN)/python -m novacron.cli.reference >/dev/null
 	@$(BIN)/python -m novacron.cli.man_page
-	@for generator in docs/generate/*.py; do $(BIN)/python "$$generator" || exit 1; done
+	@for generator in tools/generate/*.py; do $(BIN)/python "$$generator" || exit 1; done
 
 docs-provider: ## Regenerate the reference of the OpenTofu provider. Unlike docs, it needs Go.
 	@PYTHONPATH=. $(PYTHON) integrations/opentofu/reference.py
 
 manual: $(VENV)/.stamp-manual ## Build the manual as searchable pages, which a node then serves at /manual/.
-	@$(BIN)/python -m mkdocs build --config-file docs/html/mkdocs.yml
+	@$(BIN)/python -m mkdocs build --config-file tools/manual/mkdocs.yml
 
 # The development lock is resolved first and constrains the others: one version of everything.
 COMPILE := $(BIN)/uv pip compile --quiet --universal --generate-hashes --python-version 3.11 \
@@ -233,7 +233,7 @@ repository: ## Build the packages for Debian 12 and 13 into a signed apt reposit
 clean: ## Remove .venv and everything that was built.
 	@rm -rf $(VENV) .guest .lab build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
 	@rm -rf $(WEB)/page/vendor $(WEB)/manual novacron/_native/*.so novacron/vm/novacron-launcher novacron/vm/novacron-loads novacron/vm/*.so native/_nc.c native/*.o native/tests/build native/fuzz/build
-	@find novacron native tests bench guest docs -name __pycache__ -type d -prune -exec rm -rf {} +
+	@find novacron native tests bench guest tools -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # A system upgrade can remove the environment's interpreter. In that case, recreate the environment
 # and everything that depends on it. It links to the interpreter's real path, because a version

@@ -7,7 +7,7 @@ from tests.api.routes import ACTIONS, PUBLIC, described, rule_of
 
 
 def test_the_reference_of_the_interface_is_what_the_routes_say(repository: Path) -> None:
-    generator = runpy.run_path(str(repository / "docs/generate/rest.py"))
+    generator = runpy.run_path(str(repository / "tools/generate/rest.py"))
     page = (repository / "docs/reference/rest.md").read_text()
     assert page == generator["rendered"](), "run make docs"
 

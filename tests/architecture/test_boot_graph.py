@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from docs.generate import boot_graph
+from tools.generate import boot_graph
 
 
 def test_the_page_shows_the_graph_of_a_real_node() -> None:

@@ -19,7 +19,7 @@ ADR = re.compile(r"(\d{4})-[a-z0-9]+(?:-[a-z0-9]+)*\.md")
 ADR_SECTIONS = ["Context", "Decision", "Measured", "Different from the design"]
 GENERATED_PAGE = re.compile(r"# .*\n\nGenerated (by|from) ")
 SOURCE_FILE = re.compile(r"[\w/.-]*\w\.(py|pyi|c|h|js)")
-MODULE = re.compile(r"(novacron|bench|tests|guest)(\.\w+)+")
+MODULE = re.compile(r"(novacron|bench|tests|guest|tools)(\.\w+)+")
 NOT_A_SOURCE = re.compile(
     r"^(Python\.h|create\.py)$|\.(v?\d+|db|fish|img|json|log|proto|qcow2|service|yaml)\b(?!\.py)"
     r"|^novacron\.cluster\.(agent|apply|vms)$"
@@ -104,11 +104,11 @@ def test_every_page_can_be_reached_from_the_index() -> None:
 
 
 def test_every_page_is_in_the_navigation_of_the_built_manual_once() -> None:
-    sections = yaml.safe_load((ROOT / "docs/html/mkdocs.yml").read_text())["nav"]
+    sections = yaml.safe_load((ROOT / "tools/manual/mkdocs.yml").read_text())["nav"]
     entries = [entry for section in sections for pages in section.values() for entry in pages]
     listed = [f"docs/{entry}" for entry in entries if entry != {"Overview": "index.md"}]
     pages = [str(page) for page in DOCUMENTS if page.parts[0] == "docs"]
-    assert sorted(listed) == sorted(pages), "correct `nav` in docs/html/mkdocs.yml"
+    assert sorted(listed) == sorted(pages), "correct `nav` in tools/manual/mkdocs.yml"
 
 
 def test_no_diagram_needs_a_script_to_be_drawn() -> None:

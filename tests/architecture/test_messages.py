@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from docs.generate.messages import NAMES_OF_WORDS, PAGE, Message, messages, messages_in, rendered
+from tools.generate.messages import NAMES_OF_WORDS, PAGE, Message, messages, messages_in, rendered
 
 SOURCE = """
 LIMIT = 16

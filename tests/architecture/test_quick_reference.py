@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from docs.generate import quick_reference
 from novacron.cli.parser import COMMANDS
+from tools.generate import quick_reference
 
 
 def test_the_page_is_current() -> None:

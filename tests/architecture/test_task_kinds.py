@@ -8,7 +8,6 @@ import sys
 
 import pytest
 
-from docs.generate import tasks as generator
 from novacron.orchestration.host.claim_rules import Use, Verdict, use_of_task, verdict
 from novacron.tasks import traits
 from novacron.tasks.kinds_snapshot import SNAPSHOT
@@ -16,6 +15,7 @@ from novacron.tasks.record import Task, TaskArguments
 from tests.architecture.tree import ROOT, python_files
 from tests.tasks.plain_traits import PLAIN
 from tests.waiting import DEADLINE
+from tools.generate import tasks as generator
 
 NAME_OPERATIONS = ("api/", "cli/", "security/access/", "orchestration/checks/selftest/")
 """Many operations have the name of the task that they start, and these packages list operations."""

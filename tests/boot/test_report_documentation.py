@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from docs.generate import boot_report
 from novacron.boot import report
 from novacron.boot.analysis import main_choices
 from novacron.boot.node_view import EngineView
+from tools.generate import boot_report
 
 DOCS = Path(__file__).parents[2] / "docs"
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from docs.generate import faults
+from tools.generate import faults
 
 
 def test_the_page_lists_each_fault_with_what_is_done() -> None:

@@ -143,4 +143,4 @@ def components() -> list[str]:
 
 def _generator(page: str) -> dict[str, Any]:
     """The program that writes a generated page."""
-    return runpy.run_path(str(ROOT / f"docs/generate/{page}.py"))
+    return runpy.run_path(str(ROOT / f"tools/generate/{page}.py"))

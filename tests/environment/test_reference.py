@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from docs.generate import environment
+from tools.generate import environment
 
 
 def test_the_page_is_current() -> None:

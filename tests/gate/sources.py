@@ -12,7 +12,7 @@ from pathlib import Path, PurePosixPath
 PRODUCT = "novacron/"
 PACKAGES = (PRODUCT, "tests/", "bench/", "guest/")
 
-_MODULE_NAME = re.compile(r"(?<![\w./-])(?:novacron|tests|bench|guest|docs)(?:\.\w+)+")
+_MODULE_NAME = re.compile(r"(?<![\w./-])(?:novacron|tests|bench|guest|tools)(?:\.\w+)+")
 _NAME_START = re.compile(r"^novacron(?:\.\w+)+\.$", re.MULTILINE)
 """The start of an f-string that computes the name of a module."""
 _FILE_NAME = re.compile(r"[\w-][\w.-]*\.\w+")

@@ -40,6 +40,7 @@ PACKAGED = (
     "requirements-manual.lock",
     "requirements.lock",
     "setup.py",
+    "tools/manual",
 )
 PREVIOUS_RELEASE = "b6d326f0"
 CA_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"

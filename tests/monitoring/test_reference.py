@@ -14,7 +14,7 @@ from tests.architecture.test_documents import broken_links
 
 @pytest.fixture(scope="module")
 def generator(repository: Path) -> dict[str, Any]:
-    return runpy.run_path(str(repository / "docs/generate/metrics.py"))
+    return runpy.run_path(str(repository / "tools/generate/metrics.py"))
 
 
 def test_the_reference_of_the_metrics_is_what_the_code_defines(

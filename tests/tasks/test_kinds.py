@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 from pydantic import ValidationError
 
-from docs.generate.tasks import task_classes
 from novacron import responses
 from novacron.api.typed_tasks import result_field, with_typed_tasks
 from novacron.tasks.events import Events
@@ -19,6 +18,7 @@ from novacron.tasks.record import Task
 from novacron.tasks.traits import DERIVED_ID
 from tests.architecture.tree import ROOT
 from tests.tasks.typed_results import check_result, results_checked
+from tools.generate.tasks import task_classes
 
 
 def test_every_kind_of_task_has_a_type_of_result() -> None:

@@ -46,7 +46,7 @@ inventory = Inventory(None, print)
 vm = blueprint.build_vm(CreateVm(name="web", disk_bytes=2**20, **created), inventory, "pc")
 stored = json.loads(vm.model_dump_json())
 edited = blueprint.apply_edit(Vm.model_validate(stored), EditVm(vm="web", **changed), inventory)
-messages = runpy.run_path("docs/generate/proto.py")["Messages"]("")
+messages = runpy.run_path("tools/generate/proto.py")["Messages"]("")
 for record in (CreateVm, EditVm, VmSummary):
     messages.add(record.__name__, record.model_json_schema(), record is not VmSummary)
 print(json.dumps({

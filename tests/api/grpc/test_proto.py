@@ -15,7 +15,7 @@ from novacron.api.grpc.messages import DESCRIPTORS, decode, encode
 
 @pytest.fixture
 def generator(repository: Path) -> dict[str, Any]:
-    return runpy.run_path(str(repository / "docs/generate/proto.py"))
+    return runpy.run_path(str(repository / "tools/generate/proto.py"))
 
 
 def message(generator: dict[str, Any], before: str, **fields: Any) -> str:

@@ -22,7 +22,7 @@ from tests.integration.accessibility import violations
 from tests.integration.test_web_page import open_browser
 from tests.real_node import running_node
 
-CONFIGURATION = ROOT / "docs/html/mkdocs.yml"
+CONFIGURATION = ROOT / "tools/manual/mkdocs.yml"
 
 
 def build(configuration: Path, folder: Path) -> subprocess.CompletedProcess[str]:

@@ -14,7 +14,7 @@ from novacron.api.web.files import PAGE
 from tests.architecture.tree import ROOT
 from tests.integration import page_tools
 
-MANUAL = runpy.run_path(str(ROOT / "docs/generate/web_page.py"))
+MANUAL = runpy.run_path(str(ROOT / "tools/generate/web_page.py"))
 OPERATIONS = MANUAL["operations"]()
 EXCEPTIONS = [name for row in MANUAL["EXCEPTIONS"] for name in row.operations]
 MOST_ROWS = 16

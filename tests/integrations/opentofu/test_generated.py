@@ -29,7 +29,7 @@ PARSERS = {
 
 @pytest.fixture(scope="module")
 def generator():
-    return runpy.run_path(str(ROOT / "docs/generate/provider.py"))
+    return runpy.run_path(str(ROOT / "tools/generate/provider.py"))
 
 
 def test_the_routes_and_types_are_what_the_api_says(generator):

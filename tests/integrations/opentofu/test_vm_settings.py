@@ -15,12 +15,12 @@ FIELDS = (ROOT / "integrations/opentofu/internal/vms/fields.go").read_text()
 
 @pytest.fixture(scope="module")
 def generator():
-    return runpy.run_path(str(ROOT / "docs/generate/provider_settings.py"))
+    return runpy.run_path(str(ROOT / "tools/generate/provider_settings.py"))
 
 
 def test_each_setting_and_field_of_a_new_vm_is_offered_or_excluded(generator):
     fields = {**SETTINGS, **CreateVm.model_fields}
-    assert not generator["undecided"](fields), "decide in docs/generate/provider_settings.py"
+    assert not generator["undecided"](fields), "decide in tools/generate/provider_settings.py"
     assert generator["undecided"]({**fields, "colour": None}) == {"colour"}
 
 

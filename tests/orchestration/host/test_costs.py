@@ -2,13 +2,13 @@
 
 import pytest
 
-from docs.generate.tasks import task_classes
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.host.costs import CostlyTask, cost_of_task
 from novacron.orchestration.storage.requests import TakeSnapshot
 from novacron.tasks.record import Task
 from tests.orchestration.qemu_host import MIB, create, do
 from tests.vm_names import vm_named
+from tools.generate.tasks import task_classes
 
 FULL = "where each disk has its full size from the start"
 PURGED = "until they are purged from the trash"

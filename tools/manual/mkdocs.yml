@@ -1,12 +1,8 @@
 # `make manual` builds the manual into the package, from where each node serves it.
 site_name: NovaCron manual
-docs_dir: ..
+docs_dir: ../../docs
 site_dir: ../../novacron/api/web/manual
 exclude_docs: |
-  /html/
-  /generate/
-  *.py
-  __pycache__/
   /reference/novacron.1
 
 # Links name files, so the pages also work from a directory.

@@ -1,4 +1,4 @@
-"""Redraws the picture of the web page: ``python -m docs.screenshot``.
+"""Redraws the picture of the web page: ``python -m tools.screenshot``.
 
 It runs a cluster of three nodes with guests for seven minutes, until the graphs have a shape.
 """
@@ -17,7 +17,7 @@ from guest.build import APPEND, build
 from guest.isolation import isolate_network
 from guest.node import Node, kill_processes
 
-PICTURE = Path(__file__).parent / "guide" / "web-page.png"
+PICTURE = Path(__file__).parents[1] / "docs/guide/web-page.png"
 VMS = {
     "node-a": {"web-1": "512M", "db": "1G"},
     "node-b": {"web-2": "512M", "mail": "768M"},
