@@ -364,7 +364,9 @@ INSTALLED = "tests/host follows it on installed hosts"
 NOT_RUN: dict[str, dict[str, str]] = {
     "install.md": {"": INSTALLED},
     "command-line.md": {"Install the client": INSTALLED},
-    "upgrade.md": {"": f"{INSTALLED}, in `make test-matrix`"},
+    "upgrade.md": {"": f"{INSTALLED}, and tests/trials/test_release_names.py on earlier releases"},
+    "apt-repository.md": {"": f"{INSTALLED}, in `make test-matrix`"},
+    "debian-upgrade.md": {"": f"{INSTALLED}, in `make test-matrix`"},
     "provider-recipes.md": {"": "tests/cli/people/test_recipes.py runs them against stand-ins"},
     "balancing.md": {"": "needs busy guests; tests/integration/test_balancing.py runs them"},
     "quick-start.md": {"Build": "the tests run in its result"},

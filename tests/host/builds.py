@@ -42,7 +42,7 @@ PACKAGED = (
     "setup.py",
     "tools/manual",
 )
-PREVIOUS_RELEASE = "b6d326f0"
+PREVIOUS_RELEASE = "290191266"
 CA_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
 
 

@@ -245,11 +245,6 @@ class Host(Shell):
         self.follow("Install")
 
     def install_previous_release(self) -> None:
-        # Its package takes any free ids, and the shared pool needs the same on all hosts.
-        self.run("sudo groupadd --system --gid 940 novacron")
-        user = "sudo useradd --system --shell /usr/sbin/nologin"
-        self.run(f"{user} --uid 940 --gid novacron --home-dir /var/lib/novacron novacron")
-        self.run(f"{user} --uid 941 --user-group --home-dir / novacron-vm")
         self.install(builds.released_package(builds.PREVIOUS_RELEASE, self._site.suite))
 
     def install_wheel(self, checkout: Path, wheel: Path, heading: str) -> None:
@@ -265,13 +260,15 @@ class Host(Shell):
         for line in manual.host_commands(heading, checkout):
             self.run(f"cd {HOME}/checkout; {line}", "root")
 
-    def upgrade(self, heading: str = "Upgrade") -> None:
+    def upgrade(self, heading: str = "Upgrade from a checkout") -> None:
         """Upgrade to the package, which dpkg is told is newer than an installed one."""
         older = r"/^Package: novacron$/,/^$/s/^Version: .*/&~older/"
-        self.run(f"sudo sed -i {shlex.quote(older)} /var/lib/dpkg/status; rm -f ~/*.backup")
+        self.run(f"sudo sed -i {shlex.quote(older)} /var/lib/dpkg/status")
+        self.run("rm -f ~/*.backup ~/dist/novacron_*.deb")
         self.put_package()
         node = self.main_pid("novacron")
-        self.follow(heading)
+        for line in manual.host_commands(heading, page=manual.UPGRADE_GUIDE):
+            self.run(line)
         assert self.main_pid("novacron") not in (node, "0")
 
     def main_pid(self, unit: str) -> str:

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 CHECKOUT = Path(__file__).parents[2]
 GUIDE = "docs/guide/install.md"
+UPGRADE_GUIDE = "docs/guide/upgrade.md"
 COMMAND = re.compile(r"^    ((?![\w-]+:)\S.*)$", re.MULTILINE)
 """An indented line, unless it is YAML."""
 BLOCK = re.compile(
@@ -91,9 +92,9 @@ def sections(checkout: Path = CHECKOUT, page: str = GUIDE) -> dict[str, list[str
     return {heading: lines for heading, lines in found if lines}
 
 
-def host_commands(heading: str, checkout: Path = CHECKOUT) -> list[str]:
+def host_commands(heading: str, checkout: Path = CHECKOUT, page: str = GUIDE) -> list[str]:
     """Those for a host. Hosts have no network and no compiler: `builds.py` runs the `make` lines."""
-    return [line for line in sections(checkout)[heading] if not line.startswith("make ")]
+    return [line for line in sections(checkout, page)[heading] if not line.startswith("make ")]
 
 
 def command_in(guide: str, beginning: str) -> str:

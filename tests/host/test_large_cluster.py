@@ -1,7 +1,7 @@
 """A guest fails over on the path of a large cluster, beside a node of the previous release.
 
 Three hosts vote. Only a fourth gets its records late, as most nodes of a large cluster do. The
-previous release has no switch, so its node works as in a small cluster.
+node of the previous release works as in a small cluster, and is upgraded in the end.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from contextlib import closing
 
 import pytest
 
+from novacron import __version__
 from novacron.pacing import cluster_size
 from tests.host import builds
 from tests.host.hosts import Host, Site, wait_for
@@ -86,7 +87,7 @@ def fail_over(witnessed: Witnessed, lost: Host, heir: Host) -> None:
 
 def test_the_environment_file_makes_nodes_work_as_in_a_large_cluster(hosts: list[Host]) -> None:
     figures = [host.json("components network")["figures"] for host in hosts]
-    assert [one.get("large_cluster") for one in figures] == [None, True, True, True]
+    assert [one.get("large_cluster") for one in figures] == [False, True, True, True]
 
 
 def test_a_node_that_is_no_voter_takes_a_vm_from_the_previous_release(
@@ -101,11 +102,24 @@ def test_a_node_that_is_no_voter_takes_a_vm_from_the_previous_release(
 def test_the_previous_release_returns_and_takes_the_vm_from_that_node(
     site: Site, hosts: list[Host], witnessed: Witnessed
 ) -> None:
-    old, second, _, spare = hosts
+    old, *_, spare = hosts
     old.boot()
     site.wait_for_voters()
     wait_for(lambda: not old.json("vm list --here")["vms"], "the old host to give up its record")
     assert not old.qemu_pids()
     fail_over(witnessed, spare, old)
+
+
+def test_the_previous_release_is_upgraded_by_the_guide_under_its_vm(
+    site: Site, hosts: list[Host]
+) -> None:
+    old, second, *_ = hosts
+    note, pids = f"older than NovaCron {__version__}: {old.name} (", old.qemu_pids()
+    assert note in second.novacron("nodes")
+    old.upgrade()
+    site.wait_for_voters()
+    wait_for(lambda: note not in second.novacron("nodes"), "the node to report its new release")
+    wait_for(lambda: second.state("shop") == "running", "the VM to be listed as running")
+    assert old.qemu_pids() == pids != set()
     second.novacron("vm stop shop --force")
     assert not old.qemu_pids()

@@ -126,7 +126,7 @@ def trash(host: Host) -> list[dict]:
 
 def test_every_section_of_the_guide_with_commands_is_run() -> None:
     sources = "".join(path.read_text() for path in manual.CHECKOUT.glob("tests/host/*.py"))
-    followed = re.findall(r'(?:follow|install_wheel|upgrade)\(.*"([A-Z][^"]*)"\)', sources)
+    followed = re.findall(r'(?:follow|install_wheel)\(.*"([A-Z][^"]*)"\)', sources)
     assert set(manual.sections()) == set(followed)
 
 

@@ -75,6 +75,8 @@ nav:
       - guide/balancing.md
       - guide/maintenance.md
       - guide/upgrade.md
+      - guide/apt-repository.md
+      - guide/debian-upgrade.md
       - guide/shutdown.md
       - guide/configuration.md
   - Fix a problem:
@@ -173,6 +175,8 @@ nav:
       - reference/quick-reference.md
       - reference/data-directory.md
       - reference/disk-claims.md
+      - reference/release-notes.md
+      - reference/mixed-releases.md
       - reference/figures.md
       - reference/figures-clusters.md
       - reference/figures-guests.md

@@ -16,7 +16,11 @@ from tests.host.hosts import Host, Site, wait_for
 
 RELEASE = "3012f1f5"
 NAME, ADDRESS = "apt.example.org", "198.51.100.80"
-GUIDE = manual.sections(page="docs/guide/upgrade.md")
+GUIDE = {
+    heading: commands
+    for page in ("apt-repository", "upgrade", "debian-upgrade")
+    for heading, commands in manual.sections(page=f"docs/guide/{page}.md").items()
+}
 VMS = ("db", "mail", "web")
 
 

@@ -22,7 +22,7 @@ def test_a_cluster_upgrades_one_host_at_a_time(site: Site) -> None:
     remaining = list(cluster.hosts)
     while remaining:
         host = remaining.pop(0)
-        follow(host, "Upgrade NovaCron")
+        follow(host, "Upgrade from a repository")
         cluster.check_no_guest_stopped()
         assert cluster.qemu_pids() == cluster.processes
         older = ", ".join(f"{one.name} (0.1.0)" for one in remaining)

@@ -44,14 +44,14 @@ def check_upgraded(cluster: Cluster, host: Host, package: str, python: str) -> N
 
 def test_a_host_upgrades_by_the_manual(cluster: Cluster) -> None:
     host = cluster.hosts[0]
-    follow(host, "Upgrade NovaCron")
+    follow(host, "Upgrade from a repository")
     follow(host, UPGRADE)
     check_upgraded(cluster, host, "deb13", "python3.13")
 
 
 def test_apt_keeps_the_package_if_no_repository_offers_a_successor(cluster: Cluster) -> None:
     host = cluster.hosts[1]
-    follow(host, "Upgrade NovaCron")
+    follow(host, "Upgrade from a repository")
     host.run("sudo rm /etc/apt/sources.list.d/novacron.list")
     follow(host, UPGRADE)
     host.run("sudo apt autoremove; sudo systemctl restart novacron")
