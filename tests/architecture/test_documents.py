@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import re
 import tomllib
+from collections import Counter
 from functools import cache
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
-import yaml
 
 from tests.architecture.tree import ROOT, files
+from tools.manual import contents
 
 LINK = re.compile(r"!?\[[^\]]*\]\(([^)\s]+)(?:\s+\"[^\"]*\")?\)")
 FENCE = re.compile(r"^(```|~~~).*?^\1", re.MULTILINE | re.DOTALL)
@@ -103,12 +105,22 @@ def test_every_page_can_be_reached_from_the_index() -> None:
     assert not {page for page in DOCUMENTS if page.parts[0] == "docs"} - reached
 
 
-def test_every_page_is_in_the_navigation_of_the_built_manual_once() -> None:
-    sections = yaml.safe_load((ROOT / "tools/manual/mkdocs.yml").read_text())["nav"]
-    entries = [entry for section in sections for pages in section.values() for entry in pages]
-    listed = [f"docs/{entry}" for entry in entries if entry != {"Overview": "index.md"}]
-    pages = [str(page) for page in DOCUMENTS if page.parts[0] == "docs"]
-    assert sorted(listed) == sorted(pages), "correct `nav` in tools/manual/mkdocs.yml"
+def test_every_page_is_listed_in_the_index_once() -> None:
+    """The navigation of the built manual is read from these lists."""
+    sections = contents.sections(ROOT / "docs")
+    listed = Counter(f"docs/{page}" for pages in sections.values() for page in pages)
+    pages = Counter(str(page) for page in DOCUMENTS if page.parts[0] == "docs")
+    del pages["docs/README.md"]
+    assert not pages - listed, "list these in docs/README.md, or in the README.md of their folder"
+    assert not listed - pages
+
+
+def test_each_page_of_the_newcomers_path_ends_with_a_link_to_the_next() -> None:
+    [path, *_] = contents.sections(ROOT / "docs").values()
+    assert path[0] == "guide/install.md"
+    for page, following in pairwise(path):
+        last_line = (ROOT / "docs" / page).read_text().splitlines()[-1]
+        assert LINK.findall(last_line) == [Path(following).name], page
 
 
 def test_no_diagram_needs_a_script_to_be_drawn() -> None:

@@ -10,18 +10,19 @@ import base64
 import hmac
 import os
 import re
+import signal
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import yaml
 
 from bench.lab.libvirt_host import LibvirtHost
-from bench.lab.netns import Lab
+from bench.lab.netns import Lab, run
 from novacron.pacing import timeouts
 from tests.guides.terminal import Result, Terminal
 from tests.integration.node_process import NEVER_BUSY, PATIENT_BOOT
@@ -164,6 +165,15 @@ class Host:
         if self._nodes:
             self._nodes[-1].terminate()
             self._nodes.pop().wait()
+
+    def cut_power(self) -> None:
+        """Kill the node with its etcd, launcher and VMs. Only the holder of the mounts stays."""
+        listing = ["ip", "netns", "pids", self.namespace.name]
+        while pids := set(map(int, run(listing).split())) - {self._pid}:
+            for pid in pids:
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+        self._nodes.pop().wait()
 
     def boot(self, line: str = "novacron boot") -> None:
         folder = Path(tempfile.mkdtemp(prefix=f"{self.name}-", dir=self.home.parent))

@@ -20,7 +20,8 @@ GUIDES = manual.CHECKOUT / "docs/guide"
 FILE_NAME = re.compile(r"# (\S+)\n")
 """A block that begins with such a comment is that file."""
 ONLY_LOOKS = re.compile(
-    r"novacron (doctor|nodes|peers|pool$|vm exec|cluster .* --dry-run$|(\w+ )?(list|show|status)\b)"
+    r"(sudo )?novacron "
+    r"(doctor|nodes|peers|pool$|vm exec|cluster .* --dry-run$|(\w+ )?(list|show|status)\b)"
 )
 """These are repeated while their output differs, as a reader on a slow host would do."""
 

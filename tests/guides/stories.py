@@ -225,6 +225,15 @@ def _let_web_write(host: Host) -> None:
     host.wait_for(log, rf"(?s)(#[^#]*){{{host.run(log).count('#') + 2}}}")
 
 
+def _delete_as_bob(host: Host) -> None:
+    host.run(
+        "novacron user add bob --role operator --no-totp",
+        f"novacron login https://{host.address}:7400 --user bob --ca-file /var/lib/novacron/pki/ca.pem",
+        "novacron vm delete cart --trash",
+        "novacron context use local",
+    )
+
+
 def _cheapen_key(host: Host) -> None:
     """The key of a real repository costs each call of restic half a second."""
     host.run("novacron backup target remove vault", "rm -r /mnt/backup/vms")
@@ -241,7 +250,7 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         "novacron vm migrate": [_until("nodes", r"two +up")],
     },
     "snapshots.md": {
-        "Snapshots": [_delete_vms, f"novacron vm create web {TINY}"],
+        "1. Take a snapshot": [_delete_vms, f"novacron vm create web {TINY}"],
         "novacron vm restore": [_let_web_write],
         "novacron trash restore": [_let_web_write],
     },
@@ -266,10 +275,8 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         "Windows": [_delete_vms],
         "novacron vm edit desk": ["novacron vm stop desk --force"],
     },
-    "guest-networks.md": {
-        "Create a network": [_delete_vms, "novacron network delete lan"],
-        "VLAN trunks": [f"novacron vm create router {TINY} --no-start"],
-    },
+    "private-networks.md": {"1. Create the network": [_delete_vms]},
+    "vlan-trunks.md": {"2. Add the NIC": [f"novacron vm create router {TINY} --no-start"]},
     "firewalls.md": {
         "1. Admit one VM": [
             _delete_vms,
@@ -278,12 +285,12 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         ]
     },
     "backups.md": {
-        "Add a target": [
+        "1. Add a target": [
             IMPORT,
             f"novacron vm create web {LINUX} --tag prod",
             f"novacron vm create db {TINY} --tag prod",
         ],
-        "Back up a VM": [
+        "2. Back up a VM": [
             _cheapen_key,
             _until("vm exec web -- echo up", "^up"),
             # The agent needs a file system to freeze. The file gives the first backup its data.
@@ -309,19 +316,37 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         "Change a VM": [_edit("site.yaml", r"memory: 2G\n +tags: .*", "memory: 3G")],
         "Delete what the file no longer lists": [_edit("site.yaml", r"  web:\n(    .*\n)+", "")],
     },
-    "projects.md": {"Create a project": [IMPORT]},
+    "teams.md": {"2. Create a project": [IMPORT]},
     "command-line.md": {"Remote clusters": ["novacron context use local"]},
-    "cluster.md": {
-        "novacron nodes": [THREE_VOTERS],
-        "Removing a node": [_add_lost_node],
-        "Using your own CA": [
-            "openssl req -x509 -subj /CN=ca -newkey ed25519 -noenc -keyout ca.key -out ca.pem"
+    "cluster.md": {"4. Check the cluster": [THREE_VOTERS]},
+    "availability.md": {
+        "2. Check that it holds": [_until("cluster status", r"web +node-b +restarts")],
+        "3. Prove it": [
+            lambda host: host.lan.host("node-b").cut_power(),
+            _until("vm list", r"web +running .* node-[ac]"),
+        ],
+        "4. Bring the host back": [
+            lambda host: host.lan.host("node-b").boot(),
+            _until_possible("vm migrate web --to node-b"),
         ],
     },
-    "shared-storage.md": {"4. Add the pool": [THREE_VOTERS]},
-    "availability.md": {
-        "Protect a VM": [_delete_vms],
-        "novacron cluster status": [_until("cluster status", r"web +\S+ +restarts")],
+    "many-vms.md": {
+        "2. List the VMs that you mean": [
+            f"novacron vm create cart {TINY} --pool team --on node-b --tag prod",
+            f"novacron vm create stage {TINY} --pool team --on node-b --tag preprod",
+            "novacron vm edit db --tag prod",
+        ]
+    },
+    "undelete.md": {"1. Find out who deleted it": [_delete_as_bob]},
+    "replicas.md": {
+        "1. Keep a replica": [_delete_vms],
+        "2. Check it": [_until("cluster status", r"wiki +\S+ +restarts")],
+    },
+    "removing-hosts.md": {"Remove a node": [_add_lost_node]},
+    "own-ca.md": {
+        "openssl": [
+            "openssl req -x509 -subj /CN=ca -newkey ed25519 -noenc -keyout ca.key -out ca.pem"
+        ],
     },
     "migration.md": {
         "Migrating a VM": [_delete_vms, f"novacron vm create web {TINY} --pool local --on node-a"]
@@ -363,6 +388,8 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
 INSTALLED = "tests/host follows it on installed hosts"
 NOT_RUN: dict[str, dict[str, str]] = {
     "install.md": {"": INSTALLED},
+    "reverse-proxy.md": {"": INSTALLED},
+    "without-package.md": {"": INSTALLED},
     "command-line.md": {"Install the client": INSTALLED},
     "upgrade.md": {"": f"{INSTALLED}, and tests/trials/test_release_names.py on earlier releases"},
     "apt-repository.md": {"": f"{INSTALLED}, in `make test-matrix`"},
@@ -379,16 +406,16 @@ NOT_RUN: dict[str, dict[str, str]] = {
         "Microsoft's 2023 certificates": "needs a newer ovmf than Debian's",
         "PCI passthrough": "needs physical devices",
     },
+    "first-vm.md": {"3. Log in": "needs a distribution's image, and a person"},
     "shared-storage.md": {
-        "1. Give the users the same ids": "comes before the installation",
-        "2. Export a directory": "needs an NFS server",
-        "3. Mount it on every host": "needs an NFS server",
-        "5. Create a bridge on every host": "needs ifupdown and a physical NIC",
+        "1. Export a directory": "needs an NFS server",
+        "2. Mount it on every host": "needs an NFS server",
     },
+    "guest-networks.md": {"1. Create a bridge on every host": "needs ifupdown and a physical NIC"},
+    "removing-hosts.md": {"Remove the package": INSTALLED},
     "shutdown.md": {"With a UPS": "the cluster is off by then"},
-    "backups.md": {"Without NovaCron": "tests/orchestration/backups/test_creation.py runs it"},
     "projects.md": {
-        "Whose backups they are": "needs a deleted project's backups; tests/api/projects/test_backup_owners.py has them"
+        "Hand over backups": "needs a deleted project's backups; tests/api/projects/test_backup_owners.py has them"
     },
     "monitoring.md": {"Receivers": "needs servers; tests/api/operations/test_alerts.py has them"},
     "san.md": {

@@ -11,6 +11,7 @@ pytestmark = [needs_lab, pytest.mark.slow]
 STORY = Story(
     one_host,
     [
+        "teams.md",
         "projects.md",
         "project-names.md",
         "access.md",

@@ -11,9 +11,17 @@ pytestmark = [needs_lab, pytest.mark.slow]
 STORY = Story(
     three_hosts,
     [
+        "first-vm.md",
         "cluster.md",
         "shared-storage.md",
+        "guest-networks.md",
         "availability.md",
+        "many-vms.md",
+        "undelete.md",
+        "replicas.md",
+        "ca-rotation.md",
+        "removing-hosts.md",
+        "own-ca.md",
         "migration.md",
         "maintenance.md",
         "transfers.md",

@@ -166,7 +166,7 @@ def build_machine(suite: str) -> Iterator[tuple[Path, Callable[..., str]]]:
 
 def package(suite: str) -> Path:
     """The package, built as the guide says on the Debian release that it is for."""
-    command = manual.build_command("Install")
+    command = manual.build_command("Build the packages")
 
     def build(directory: Path) -> None:
         if suite == this_suite():
@@ -228,7 +228,7 @@ def bare_root(suite: str) -> Path:
 
 def wheel() -> Path:
     def build(directory: Path) -> None:
-        run("sh", "-c", manual.build_command("Without the package"), cwd=CHECKOUT)
+        run("sh", "-c", manual.build_command("Build and install a wheel"), cwd=CHECKOUT)
         shutil.copy(max(CHECKOUT.glob("dist/novacron-*.whl"), key=os.path.getmtime), directory)
 
     [found] = cached("wheel", sources_digest(), build).iterdir()

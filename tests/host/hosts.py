@@ -242,7 +242,7 @@ class Host(Shell):
 
     def install(self, package: Path | None = None) -> None:
         self.put_package(package)
-        self.follow("Install")
+        self.follow("Install the node")
 
     def install_previous_release(self) -> None:
         self.install(builds.released_package(builds.PREVIOUS_RELEASE, self._site.suite))
@@ -283,7 +283,7 @@ class Host(Shell):
 
     def prepare_for_failover(self) -> None:
         """Install etcd, and configure the shared pool for the node's next start."""
-        self.follow("Fail-over")
+        self.follow("Install etcd")
         self.run(f"sudo chown novacron: {SHARED_POOL}")
         self.configure(vm={"pools": {"team": SHARED_POOL}, "shared_pools": ["team"]})
 
@@ -372,13 +372,12 @@ class Site:
         """Join the hosts as the installation guide says, with a shared pool and etcd."""
         for host in self.hosts:
             host.prepare_for_failover()
-        self.follow("A cluster")
+        self.join_hosts()
         self.members = list(self.hosts)
         self.wait_for_voters()
 
-    def follow(self, heading: str) -> None:
-        """Run a section of the installation guide whose commands name their hosts."""
-        self.run_on_named_hosts(manual.host_commands(heading))
+    def join_hosts(self) -> None:
+        self.run_on_named_hosts(manual.joining_commands())
 
     def run_on_named_hosts(self, lines: list[str]) -> None:
         """Each command is given what the one before printed. Those for absent hosts are left out."""
@@ -389,7 +388,7 @@ class Site:
                 printed = host.run(f"echo {shlex.quote(printed)} | {command}")
 
     def form_cluster_by_hand(self) -> None:
-        """The same with edited files, as docs/guide/cluster.md says and earlier releases need."""
+        """The same with edited files, as docs/reference/clusters.md says and earlier releases need."""
         first, *others = self.members = list(self.hosts)
         for host in self.hosts:
             host.prepare_for_failover()

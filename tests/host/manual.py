@@ -10,6 +10,10 @@ from typing import NamedTuple
 CHECKOUT = Path(__file__).parents[2]
 GUIDE = "docs/guide/install.md"
 UPGRADE_GUIDE = "docs/guide/upgrade.md"
+REFERENCE = "docs/reference/installation.md"
+INSTALLATION = (GUIDE, REFERENCE, "docs/guide/reverse-proxy.md", "docs/guide/without-package.md")
+"""Only installed hosts follow these pages."""
+FOLLOWED = (*INSTALLATION, "docs/guide/first-vm.md", "docs/guide/removing-hosts.md")
 COMMAND = re.compile(r"^    ((?![\w-]+:)\S.*)$", re.MULTILINE)
 """An indented line, unless it is YAML."""
 BLOCK = re.compile(
@@ -92,9 +96,29 @@ def sections(checkout: Path = CHECKOUT, page: str = GUIDE) -> dict[str, list[str
     return {heading: lines for heading, lines in found if lines}
 
 
-def host_commands(heading: str, checkout: Path = CHECKOUT, page: str = GUIDE) -> list[str]:
+def installation_steps(
+    checkout: Path = CHECKOUT, pages: tuple[str, ...] = FOLLOWED
+) -> dict[str, list[str]]:
+    """The sections of *pages*, by their headings without numbers. Up to 0.2.0, GUIDE had all."""
+    return {
+        re.sub(r"^\d+\. ", "", heading): lines
+        for page in pages
+        if (checkout / page).exists()
+        for heading, lines in sections(checkout, page).items()
+    }
+
+
+def joining_commands() -> list[str]:
+    """Those that build a cluster, each with a comment that names its host."""
+    headings = "2. Create the cluster", "3. Join the other hosts"
+    found = [step for heading in headings for step in prompted("docs/guide/cluster.md", heading)]
+    return [f"{step.command} # on {step.prompt}" for step in found]
+
+
+def host_commands(heading: str, checkout: Path = CHECKOUT, page: str = "") -> list[str]:
     """Those for a host. Hosts have no network and no compiler: `builds.py` runs the `make` lines."""
-    return [line for line in sections(checkout, page)[heading] if not line.startswith("make ")]
+    found = sections(checkout, page) if page else installation_steps(checkout)
+    return [line for line in found[heading] if not line.startswith("make ")]
 
 
 def command_in(guide: str, beginning: str) -> str:
@@ -104,5 +128,5 @@ def command_in(guide: str, beginning: str) -> str:
 
 
 def build_command(heading: str, checkout: Path = CHECKOUT) -> str:
-    [command] = [line for line in sections(checkout)[heading] if line.startswith("make ")]
+    [command] = [line for line in installation_steps(checkout)[heading] if line.startswith("make ")]
     return command

@@ -16,5 +16,5 @@ def put_behind_nginx(host: Host, folder: Path) -> Path:
     host.path("/etc/ssl/private/novacron-proxy.key").write_bytes(key.read_bytes())
     host.path("/etc/ssl/certs/novacron-proxy.pem").write_bytes(certificate.read_bytes())
     host.configure(api={"trusted_proxies": ["127.0.0.2"], "path_prefix": "/novacron"})
-    host.follow("Behind a reverse proxy")
+    host.follow("Install nginx")
     return tls.ca_certificate

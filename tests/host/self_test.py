@@ -13,7 +13,7 @@ from tests.host.hosts import DATA, Host, Shell
 
 def install_guest(host: Host) -> None:
     host.put_package(builds.guest_package())
-    host.follow("The test guest")
+    host.follow("Install the test guest")
 
 
 def run(host: Shell, options: str = "") -> dict[str, Any]:

@@ -41,7 +41,7 @@ def hosts(site: Site) -> list[Host]:
 
     with ThreadPoolExecutor() as pool:
         list(pool.map(install, site.hosts))
-    site.follow("A cluster")
+    site.join_hosts()
     site.members = [old, second, third]
     site.wait_for_voters()
     token = shlex.quote(old.novacron(f"cluster add {spare.name}"))

@@ -114,7 +114,7 @@ def nics(host: Host) -> list[Any]:
 @pytest.fixture(scope="module")
 def old(site: Site, s3: S3) -> Host:
     host, *_ = install(site, s3, OLD_LAN, 1)
-    site.follow("A cluster")
+    site.join_hosts()
     import_images(host, site.directory)
     do_step(host, "Add the target")
     host.novacron("apply site.yaml")

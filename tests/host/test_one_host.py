@@ -127,7 +127,9 @@ def trash(host: Host) -> list[dict]:
 def test_every_section_of_the_guide_with_commands_is_run() -> None:
     sources = "".join(path.read_text() for path in manual.CHECKOUT.glob("tests/host/*.py"))
     followed = re.findall(r'(?:follow|install_wheel)\(.*"([A-Z][^"]*)"\)', sources)
-    assert set(manual.sections()) == set(followed)
+    followed += re.findall(r'build_command\("([^"]*)"\)', sources)
+    assert set(manual.installation_steps(pages=manual.INSTALLATION)) <= set(followed)
+    assert set(followed) <= set(manual.installation_steps())
 
 
 def test_a_packed_vmdk_is_converted_in_the_services_sandbox(host: Host) -> None:
@@ -158,14 +160,14 @@ def test_the_imported_vm_gets_secure_boot_once_the_host_has_the_firmware(host: H
 
 def test_the_test_guest_installs_without_a_network(host: Host) -> None:
     host.put_package(builds.guest_package())
-    host.follow("The test guest")
+    host.follow("Install the test guest")
     assert host.run("sudo dpkg --verify novacron-test-guest") == ""
     assert host.run("ls /usr/share/novacron/test-guest").split() == ["initrd", "kernel"]
 
 
 def test_the_file_reader_installs_without_a_network(host: Host) -> None:
     host.put_package(builds.file_reader_package())
-    host.follow("The file reader")
+    host.follow("Install the file reader")
     assert host.run("sudo dpkg --verify novacron-file-reader") == ""
 
 
@@ -189,7 +191,8 @@ def test_the_package_is_complete(host: Host) -> None:
 def test_the_first_vm_of_the_guide_runs_as_its_own_user(host: Host) -> None:
     guests.put_counter_image(host, "debian-13.qcow2")
     host.run("ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
-    host.follow("A first VM")
+    host.follow("Import an image")
+    host.follow("Create the VM")
     guests.wait_for_counting(host, "web")
     [pid] = host.qemu_pids()
     assert "novacron-launcher.service" in host.run(f"cat /proc/{pid}/cgroup")
@@ -566,7 +569,7 @@ def test_a_live_restore_ends_after_the_reboot_with_the_guests_last_write(
 
 def test_removal_deletes_no_disk(host: Host, db: str) -> None:
     in_guest(host, db, "echo kept >/dev/vda; sync")
-    host.follow("Remove")
+    host.follow("Remove the package")
     assert not host.succeeds("pgrep -u novacron,novacron-vm")
     host.run("sudo apt purge novacron")
     assert not host.path("/opt/novacron").exists()

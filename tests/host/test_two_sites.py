@@ -129,7 +129,7 @@ def sites(site: Site) -> Iterator[Sites]:
 
 
 def test_one_open_port_of_one_site_is_enough_to_pair(sites: Sites) -> None:
-    [port] = re.findall(r"\| (\d+) \| `sites.port`", manual.section(manual.GUIDE, "Ports"))
+    [port] = re.findall(r"\| (\d+) \| `sites.port`", manual.section(manual.REFERENCE, "Ports"))
     sites.dr.run(f"sudo nft add element inet host open {{ {port} }}")
     [settings] = re.findall(r"(?s)```yaml\n(.*?)```", manual.section(PAIRING, "Pair them"))
     sites.dr.configure(**yaml.safe_load(settings))

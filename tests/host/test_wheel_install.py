@@ -9,7 +9,7 @@ from tests.host.manual import CHECKOUT
 
 def test_the_package_takes_over_a_wheel_with_its_vms_and_settings(site: Site) -> None:
     host = site.add_host()
-    host.install_wheel(CHECKOUT, builds.wheel(), "Without the package")
+    host.install_wheel(CHECKOUT, builds.wheel(), "Build and install a wheel")
     guests.put_counter_image(host, "counter.qcow2")
     host.novacron("image import counter.qcow2")
     host.novacron("vm create old --image counter --memory 64M")

@@ -10,7 +10,7 @@ from tests.simulation import facts
 from tests.simulation.bridges import BRIDGES
 
 CARRIER_SECONDS, POOL_SECONDS = 6.0, 26.0
-"""A node checks every 5 seconds, and a pool counts as lost after 20, by docs/guide/cut-off-hosts.md."""
+"""A node checks every 5 seconds, and a pool counts as lost after 20, by docs/reference/cut-off-hosts.md."""
 REPORT_SECONDS = 8.0
 """For the other nodes to learn of it, and for a decision to become a task."""
 _LOST_POOL = re.compile(r"this host has lost pool (\S+):")

@@ -29,7 +29,7 @@ UNCANCELLED_TASKS = {"vm.restore", "vm.recover"}
 """They decide which volumes hold the disks. So does a disk move on a host without the pool."""
 START_ORDER_SECONDS = 120.0
 RESTART_INTERVAL_SECONDS = 300.0
-"""Between two restarts for I/O errors, by docs/guide/pools.md."""
+"""Between two restarts for I/O errors, by docs/reference/pools.md."""
 NO_HOST = "no fit host"
 SECOND_RESTART = "a second restart"
 """Neither is a wait of a fail-over, so only the VM's reason shows them."""

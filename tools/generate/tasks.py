@@ -62,7 +62,7 @@ ALL_HEAD = """
 |---|---|
 | VM | Whether the task holds a VM, or only reads its disks. |
 | takes a slot | The task counts against `orchestration.parallel_tasks`. |
-| cancelled without | The task is cancelled so that its VM can leave a [host that is cut off](../guide/cut-off-hosts.md) from a link or a pool. |
+| cancelled without | The task is cancelled so that its VM can leave a [host that is cut off](cut-off-hosts.md) from a link or a pool. |
 | delays balancing | Automatic balancing moves no VM until the task has ended. |
 | visible to | Which members of projects see the task: those of the project that its subject names, or none. |
 

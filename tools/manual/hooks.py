@@ -1,10 +1,11 @@
-"""Lets MkDocs build pages that are written for a repository browser, with the README in front."""
+"""Lets MkDocs build pages that are written for a repository browser, and adds the project's README."""
 
 from __future__ import annotations
 
 import json
 import os
 import re
+import runpy
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -14,7 +15,8 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
-INDEX = "index.md"
+ABOUT = "about.md"
+"""The name of the project's README among the pages."""
 COMMENT = re.compile(r"^ *<!--.*?-->$", re.MULTILINE | re.DOTALL)
 
 
@@ -49,10 +51,10 @@ class CommonMark(Extension):
         if not name or ":" in name:
             return
         checkout, folder = self.docs.parent, (self.docs / self.page.src_uri).parent
-        start = checkout if self.page.src_uri == INDEX else folder
+        start = checkout if self.page.src_uri == ABOUT else folder
         target = Path(os.path.normpath(start / name))
         if target == checkout / "README.md":
-            target = self.docs / INDEX
+            target = self.docs / ABOUT
         if target.is_relative_to(self.docs):
             link.set(attribute, os.path.relpath(target, folder) + mark + anchor)
         else:
@@ -74,11 +76,18 @@ def on_config(config: MkDocsConfig) -> None:
     _parser.docs = Path(config.docs_dir)
     config.markdown_extensions.append(_parser)
     config.mdx_configs["toc"] = {"slugify": _anchor}
+    # MkDocs loads this file by its path, so its neighbours cannot be imported.
+    sections = runpy.run_path(str(Path(__file__).with_name("contents.py")))["sections"]
+    front = [{"Contents": "README.md"}, {"About NovaCron": ABOUT}]
+    config.nav = [
+        {"Manual": front},
+        *({key: pages} for key, pages in sections(_parser.docs).items()),
+    ]
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
     readme = Path(config.docs_dir).parent / "README.md"
-    files.append(File.generated(config, INDEX, abs_src_path=str(readme)))
+    files.append(File.generated(config, ABOUT, abs_src_path=str(readme)))
 
 
 def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Files) -> None:

@@ -73,13 +73,13 @@ def test_steps_keep_their_commands_and_their_numbers(manual: Path) -> None:
 def test_a_broken_link_fails_the_build(tmp_path: Path) -> None:
     (tmp_path / "docs").mkdir()
     (tmp_path / "README.md").write_text("# Top\n\n[a](docs/gone.md) [b](docs/one.md#gone)\n")
+    (tmp_path / "docs/README.md").write_text("# Index\n\n## All\n\n- [One](one.md)\n")
     (tmp_path / "docs/one.md").write_text("# One\n")
     settings = {
         "INHERIT": str(CONFIGURATION),
         "docs_dir": "docs",
         "hooks": [str(CONFIGURATION.with_name("hooks.py"))],
         "theme": {"custom_dir": str(CONFIGURATION.with_name("theme"))},
-        "nav": [{"All": ["index.md", "one.md"]}],
     }
     (tmp_path / "mkdocs.yml").write_text(yaml.safe_dump(settings))
     done = build(tmp_path / "mkdocs.yml", tmp_path / "built")

@@ -68,7 +68,7 @@ class AptServer:
 
     def install(self, host: Host) -> None:
         # etcd is in apt's cache, which is of use only with the lists of Debian's own archive.
-        host.follow("Fail-over")
+        host.follow("Install etcd")
         mirror = f"deb [trusted=yes] http://{NAME}/debian {self._site.suite} main\n"
         host.path("/etc/apt/sources.list").write_text(mirror)
         host.put(self._root / "novacron/novacron.asc", "novacron.asc")

@@ -41,9 +41,9 @@ def hosts(site: Site) -> list[Host]:
         for host in added:
             host.show_boot_id_to_node()
         list(pool.map(Host.install, added))
-        list(pool.map(lambda host: host.follow("Fail-over"), added))
+        list(pool.map(lambda host: host.follow("Install etcd"), added))
     added[0].run(f"sudo install -d -o novacron -g novacron {SHARED_POOL}/vms {SHARED_POOL}/backups")
-    site.follow("A cluster")
+    site.join_hosts()
     site.members = added
     site.wait_for_voters()
     return added

@@ -37,7 +37,8 @@ def hosts(site: Site) -> list[Host]:
     first.install()
     first.put(builds.debian_guest(site.suite), "debian-13.qcow2")
     first.run("ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
-    first.follow("A first VM")
+    first.follow("Import an image")
+    first.follow("Create the VM")
     second.install()
     site.form_cluster()
     return [first, second]

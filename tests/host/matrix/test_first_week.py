@@ -38,14 +38,14 @@ def hosts(site: Site, domain: Samba) -> list[Host]:
 
     def install(host: Host) -> None:
         host.install()
-        host.follow("Fail-over")
+        host.follow("Install etcd")
         host.put_package(reader)
-        host.follow("The file reader")
+        host.follow("Install the file reader")
 
     added = [site.add_host() for _ in range(2)]
     with ThreadPoolExecutor() as pool:
         list(pool.map(install, added))
-    site.follow("A cluster")
+    site.join_hosts()
     site.members = added
     site.wait_for_voters()
     return added

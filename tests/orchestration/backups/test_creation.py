@@ -76,7 +76,7 @@ async def test_restic_and_qemu_img_alone_restore_a_disk_as_the_manual_shows(a, t
     await write(a, "write -z 5M 64k")
     id = (await back_up(a))["backup"]["id"]
     await assert_no_leftovers(a)
-    section = (ROOT / "docs/guide/backups.md").read_text().partition("## Without NovaCron")[2]
+    section = (ROOT / "docs/reference/backups.md").read_text().partition("## Without NovaCron")[2]
     script = "\n".join(re.findall(r"(?m)^    (?!export)(.*)", section.partition("\n## ")[0]))
     shell(tmp_path / "vault", script.replace("ID", id), tmp_path)
     assert (tmp_path / "root.raw").read_bytes() == disks(a)["root"]
