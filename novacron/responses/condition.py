@@ -1,6 +1,6 @@
 """Responses of a node's condition."""
 
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 ConditionState = Literal["healthy", "warning", "critical", "unknown"]
 
@@ -25,6 +25,13 @@ class StorageUse(TypedDict):
     free_bytes: int | None
 
 
+class HostUsage(TypedDict):
+    """What a host really used in the last 15 seconds, whatever its VMs were given."""
+
+    cpu_percent: Annotated[float | None, "100 is one CPU; null until it was measured twice."]
+    memory_bytes: Annotated[int, "Memory in use, without caches."]
+
+
 class NodeCondition(TypedDict):
     """Whether anything is wrong on a node."""
 
@@ -32,3 +39,4 @@ class NodeCondition(TypedDict):
     """The severity of the worst reason: critical, then unknown, then warning. healthy: there is no reason."""
     reasons: Annotated[list[ConditionReason], "Worst first."]
     storage: list[StorageUse]
+    usage: NotRequired[Annotated[HostUsage, "Only if the node has a recent measurement."]]

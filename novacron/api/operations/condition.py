@@ -50,7 +50,7 @@ _disk_threads: Final = trio.lowlevel.RunVar[trio.CapacityLimiter]("disk_threads"
 
 
 async def check_condition(services: Services) -> responses.NodeCondition:
-    """Return this node's condition, with its reasons and its storage."""
+    """Return this node's condition, with its reasons, its storage and its host's usage."""
     orchestration, view = services.orchestration, services.node
     if orchestration is not None and not (orchestration.available and orchestration.is_open):
         orchestration = None
@@ -71,7 +71,11 @@ async def check_condition(services: Services) -> responses.NodeCondition:
     reasons += list(component_reasons(view.degraded(), {one.code for one in reasons}))
     if services.monitoring is not None:
         reasons += alert_reasons(services.monitoring.firing_alerts())
-    return verdict(reasons, stores)
+    condition = verdict(reasons, stores)
+    metrics = orchestration.feature(VmMetrics).loaded if orchestration is not None else None
+    if metrics is not None and (usage := metrics.usage.latest_of_host()):
+        condition["usage"] = usage
+    return condition
 
 
 class PeerConditions:

@@ -26,10 +26,12 @@ if TYPE_CHECKING:
 
 
 _COLUMNS = (
-    *("name", "state", "condition", "seen_by", "vms", "free_memory", "reserved"),
-    *("mode", "version", "id", "address"),
+    *("name", "state", "condition", "seen_by", "vms"),
+    *("cpu_used", "vcpus", "memory_used", "free_for_vms", "reserved"),
+    *("version", "id", "address"),
 )
-_OPTIONAL_COLUMNS = ("address", "id", "version", "mode", "reserved")
+_OPTIONAL_COLUMNS = ("address", "id", "version", "reserved", "vcpus", "seen_by")
+_USAGE_COLUMNS = ("cpu_used", "memory_used")
 
 
 def list_cluster_nodes(args: argparse.Namespace) -> int:
@@ -45,7 +47,9 @@ def list_cluster_nodes(args: argparse.Namespace) -> int:
     present = [node for node in nodes if not node.get("outage")]
     conditions = [(node["name"], found) for node in present if (found := node.get("condition"))]
     reasons = [without_space(condition) for _, condition in conditions]
-    args.essence = shown, headline_essence(headlines), reasons
+    # Usage always changes, and is no reason for --watch to print the table again.
+    steady = _format_node_table(nodes, hidden=_USAGE_COLUMNS)
+    args.essence = steady, headline_essence(headlines), reasons
     blocks = (
         format_headlines(headlines),
         shown,
@@ -55,11 +59,12 @@ def list_cluster_nodes(args: argparse.Namespace) -> int:
     return print_result(args, response, "\n\n".join(filter(None, blocks)))
 
 
-def _format_node_table(nodes: list[responses.ClusterNode]) -> str:
+def _format_node_table(nodes: list[responses.ClusterNode], hidden: tuple[str, ...] = ()) -> str:
     notes = [note for node in nodes if (note := _node_note(node))] + older_nodes_note(nodes)
     # A member gets null for both; an older release omits them.
-    is_member = all(node.get("condition", True) is None for node in nodes)
-    columns = [one for one in _COLUMNS if not (is_member and one in ("condition", "vms"))]
+    if all(node.get("condition", True) is None for node in nodes):
+        hidden = ("condition", "vms", *_USAGE_COLUMNS)
+    columns = [one for one in _COLUMNS if one not in hidden]
     cells = (dict(zip(_COLUMNS, _node_row(node), strict=True)) for node in nodes)
     rows = [[row[name] for name in columns] for row in cells]
     lines = [table(columns, rows, optional=_OPTIONAL_COLUMNS)]
@@ -74,19 +79,28 @@ def _node_row(node: responses.ClusterNode) -> list[object]:
     others = seen + len(node.get("not_seen_by", ()))
     is_absent = bool(node.get("outage"))
     running = vms and ("?" if is_absent and vms["all"] else vms["running"])
+    usage = condition.get("usage") if condition and not is_absent else None
+    cpus, cpus_limit = node.get("cpus"), node.get("cpus_limit")
     return [
         node["name"],
         _format_node_state(node),
         None if is_absent else condition["state"] if condition else "unknown",
         f"{seen} of {others}" if others else None,
         f"{running} of {vms['all']}" if vms else None,
+        usage and _format_share(usage["cpu_percent"], cpus and 100 * cpus),
+        f"{node['cpus_committed']} of {cpus_limit}" if cpus_limit and not is_absent else None,
+        usage and _format_share(usage["memory_bytes"], node.get("memory_bytes")),
         None if limit is None or is_absent else format_size(max(0, limit - committed)),
         None if reserved is None or is_absent else format_size(reserved),
-        node.get("mode"),
         node.get("version"),
         node["node_id"][:8],  # A prefix long enough to identify the node.
         node["address"],
     ]
+
+
+def _format_share(used: float | None, whole: int | None) -> str | None:
+    # Other programs count too, also on CPUs that this node may not use.
+    return None if used is None or not whole else f"{min(1.0, used / whole):.0%}"
 
 
 def _format_node_state(node: responses.ClusterNode) -> str:
@@ -134,11 +148,11 @@ def _state_note(node: responses.ClusterNode) -> str:
 COMMANDS = [
     Command(
         "nodes - List the nodes of the cluster",
-        "Say what has happened, if anything. Then list all known nodes, this one first, with their state,\nhow many peers are connected to them, their running and total VMs, and their free memory. A node\nthat does not respond is down, stopped (by plan), or unreachable if it may be running;\nnotes below the table say which peers still see it. Below follow each node's storage,\nand the reasons for its condition, as `novacron status` shows them on that node.",
+        "Say what has happened, if anything. Then list all known nodes, this one first, with their state,\nhow many peers are connected to them, and their running and total VMs. CPU USED and MEMORY USED are\nwhat the host really uses. VCPUS and FREE FOR VMS are what is allocated, and what is left. A node\nthat does not respond is down, stopped (by plan), or unreachable if it may be running;\nnotes below the table say which peers still see it. Below follow each node's storage,\nand the reasons for its condition, as `novacron status` shows them on that node.",
         {
             "novacron nodes": "",
             "novacron nodes --watch": "refresh until Ctrl-C",
-            "novacron nodes --json": "include full ids, labels and vCPUs",
+            "novacron nodes --json": "include full ids and labels",
         },
         list_cluster_nodes,
         reach=CONNECTED_NODE,

@@ -16,6 +16,8 @@ from novacron.orchestration.component import Orchestration
 from novacron.orchestration.frame.peers import Node as Peer
 from novacron.orchestration.nodes.missing import MissingNode
 from novacron.orchestration.nodes.status import HostStatus, PoolSpace
+from novacron.orchestration.vms.metrics import probes, usage
+from novacron.orchestration.vms.metrics.component import VmMetrics
 from novacron.tasks.record import TaskArguments
 from novacron.vm.storage import pools
 from novacron.vm.storage.pool import Space
@@ -75,6 +77,24 @@ async def test_status_and_nodes_agree_on_a_full_pool_and_a_silent_node_is_unknow
     pair.link.broken = True
     b = (await pair.a.get("/cluster/nodes"))["nodes"][1]["condition"]
     assert (b["state"], codes(b), b["storage"]) == ("unknown", ["node.unreachable"], [])
+
+
+async def test_each_node_reports_what_its_host_uses_until_that_is_stale(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for node, memory_bytes in ((pair.a, 2**30), (pair.b, 2**31)):
+        sampler = (await node.real[VmMetrics].use()).usage
+        monkeypatch.setattr(probes, "read_host_usage", lambda used=memory_bytes: (used, {"cpu": 0}))
+        for _ in range(2):
+            await sampler._sample_host()
+    listed = await pair.a.get("/cluster/nodes")
+    response_models.ClusterNodes.model_validate(listed)
+    assert [row["condition"]["usage"] for row in listed["nodes"]] == [
+        {"cpu_percent": 0, "memory_bytes": 2**30},
+        {"cpu_percent": 0, "memory_bytes": 2**31},
+    ]
+    monkeypatch.setattr(usage, "STALE_SECONDS", 0)
+    assert "usage" not in await pair.b.get("/condition")
 
 
 async def test_an_unmounted_pool_a_full_disk_and_a_lost_quorum_are_critical(

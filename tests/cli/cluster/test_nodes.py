@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 import time
 from collections.abc import Callable
 from typing import Any
@@ -60,12 +61,44 @@ def test_nodes_are_shown_with_what_is_to_be_known_of_them(
     head, a, b, c, _, _, _, cordoned, unknown, taken, doubtful = out.splitlines()
     assert head.split()[:3] == ["NAME", "STATE", "CONDITION"]
     assert "this node, cordoned" in a
-    assert b.split()[1:11] == [*["unknown"] * 2, *["1", "of", "2"], *["1", "of", "2"], "4.0", "GiB"]
+    assert " ".join(b.split()).startswith("b unknown unknown 1 of 2 1 of 2 - 1 of 8 - 4.0 GiB")
     assert "older release" in c
     assert cordoned == "a is cordoned: new disks"
     assert unknown == (f"b is unknown: last seen {format_time(1.7e9)}; seen by c, not by a")
     assert taken.endswith("no peer sees it; VMs now running on other nodes: db (c), web (a)")
     assert doubtful.endswith("permanently down: novacron node remove e")
+
+
+def busy_node(name: str, cpu_percent: float | None, **changes: Any) -> dict[str, Any]:
+    usage = {"cpu_percent": cpu_percent, "memory_bytes": 3 * 2**32}
+    condition = {"state": "healthy", "reasons": [], "storage": [], "usage": usage}
+    return node_view(name, cpus=4, memory_bytes=2**34, condition=condition, **changes)
+
+
+def test_real_use_stands_beside_allocation_and_the_network_mode_only_in_json(
+    run: Run, node: DataDirectory, rest: Answers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rows = [
+        busy_node("a", 396.0),
+        busy_node("idle", 0.0),
+        busy_node("new", None),
+        busy_node("confined", 900.0),
+        busy_node("dead", 396.0, outage="down"),
+    ]
+    rest.by_path["/api/v1/cluster/nodes"] = (200, {"nodes": rows})
+    out = run("nodes", *at(node))[1]
+    assert [re.split(r"  +", line)[5:9] for line in out.splitlines()] == [
+        ["CPU USED", "VCPUS", "MEMORY USED", "FREE FOR VMS"],
+        ["99%", "1 of 8", "75%", "4.0 GiB"],
+        ["0%", "1 of 8", "75%", "4.0 GiB"],
+        ["-", "1 of 8", "75%", "4.0 GiB"],
+        ["100%", "1 of 8", "75%", "4.0 GiB"],
+        ["-", "-", "-", "-"],
+    ]
+    assert "datacenter" not in out
+    assert json.loads(run("nodes", "--json", *at(node))[1])["nodes"][0]["mode"] == "datacenter"
+    monkeypatch.setattr("novacron.cli.output.tables.terminal_width", lambda: 80)
+    assert "CPU USED  MEMORY USED  FREE FOR VMS" in run("nodes", *at(node))[1]
 
 
 def test_the_headlines_come_first_with_local_times_and_a_dead_node_is_not_unknown(

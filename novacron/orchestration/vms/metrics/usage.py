@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 SAMPLE_INTERVAL_SECONDS = 15.0
 SAMPLES_PER_SAVE = 40
+STALE_SECONDS = 4 * SAMPLE_INTERVAL_SECONDS
+"""A host's sample of this age no longer counts as its present use."""
 
 _running = observe.Gauge("novacron_vm_running", "VMs running on this node.")
 _cpu = observe.Counter(
@@ -95,6 +97,8 @@ class UsageSampler:
         """The last report by key, once QEMU has been told to collect them."""
         self._latest: dict[str, dict[str, float]] = {}
         """By key: the figures of the last pass."""
+        self._host_sample: tuple[float, Mapping[str, float]] | None = None
+        """The time and the figures of the host's last sample."""
         self._shown: set[str] = set()
         self._passes = 0
         self.controller = Controller("sample usage", self._sample)
@@ -135,6 +139,16 @@ class UsageSampler:
             if (figures := self._latest.get(_qemu_process_key(guest))) and not guest.migrated_to
         ]
 
+    def latest_of_host(self) -> responses.HostUsage | None:
+        """Return what the host used in the last pass, unless that is stale."""
+        if self._host_sample is None:
+            return None
+        at, figures = self._host_sample
+        if trio.current_time() - at > STALE_SECONDS:
+            return None
+        cpu = figures.get("cpu_percent")
+        return {"cpu_percent": cpu and round(cpu, 1), "memory_bytes": int(figures["memory_bytes"])}
+
     async def export_counters(self, guest: Guest) -> tuple[dict[str, float], dict[str, Reading]]:
         """Return the counters that a migration carries over, without querying the guest agent."""
         processes, traffic = await self._read_kernel_counters([guest])
@@ -169,6 +183,7 @@ class UsageSampler:
             figures: dict[str, float] = {"memory_bytes": memory}
             self._add_rates(figures, HOST_SUBJECT, totals)
             self.store.add(HOST_SUBJECT, figures)
+            self._host_sample = trio.current_time(), figures
 
     async def _read_kernel_counters(
         self, guests: Sequence[Guest]
