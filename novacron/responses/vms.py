@@ -97,6 +97,7 @@ class VmSummary(ListedSettings):
     why: Annotated[str, "Why the VM is in this state, if notable; otherwise empty."]
     image: Annotated[str | None, "Name of the image that the VM was created from."]
     addresses: Annotated[list[str], "Known IP addresses of the guest."]
+    mac_addresses: NotRequired[Annotated[list[str], "The MAC address of each NIC."]]
     networks: NotRequired[Annotated[list[str], "Names of the VM's guest networks."]]
     publish: Annotated[list[PublishedPortView], "Forwarded guest ports."]
     uptime_seconds: Annotated[float | None, "The VM's uptime; null unless it is running."]

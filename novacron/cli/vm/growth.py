@@ -1,4 +1,4 @@
-"""What ``vm edit`` and ``vm show`` say about growing a running VM."""
+"""What ``vm edit``, ``vm list`` and ``vm show`` say about growing a running VM."""
 
 from __future__ import annotations
 
@@ -65,6 +65,15 @@ def _format_amounts(cpus: int | None, memory_bytes: int | None) -> str:
     )
 
 
+def pending_size(vm: responses.VmSummary) -> str:
+    """Return the part of the VM's size that the running guest does not have yet, if any."""
+    amounts = _format_amounts(
+        vm["cpus"] if "running_cpus" in vm else None,
+        vm["memory_bytes"] if "running_memory_bytes" in vm else None,
+    )
+    return amounts and f"{amounts} at its next start"
+
+
 def growth_lines(vm: responses.Vm) -> list[str]:
     """Return what an edit has added at once, what the guest has made of it, and what waits."""
     lines, growth = [], vm.get("growth")
@@ -87,6 +96,11 @@ def growth_fields(vm: responses.Vm) -> dict[str, object]:
         "max_cpus": vm.get("max_cpus") or None,
         "max_memory_bytes": vm.get("max_memory_bytes") or None,
     }
+    if cpus := vm.get("running_cpus"):
+        fields |= {"cpus": f"{cpus} ({vm['cpus']} at the next start)", "running_cpus": None}
+    if memory_bytes := vm.get("running_memory_bytes"):
+        size = f"{format_size(memory_bytes)} ({format_size(vm['memory_bytes'])} at the next start)"
+        fields |= {"memory_bytes": size, "running_memory_bytes": None}
     if growth := vm.get("growth"):
         room = []
         if growth["max_cpus"] > growth["cpus"]:

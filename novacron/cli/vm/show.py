@@ -19,7 +19,7 @@ from novacron.cli.task_progress import TaskRunner
 from novacron.cli.times import format_last_seen, format_time
 from novacron.cli.vm.arguments import VM, fetch_vm, parse_tags
 from novacron.cli.vm.check import promise_fields
-from novacron.cli.vm.growth import growth_fields
+from novacron.cli.vm.growth import growth_fields, pending_size
 from novacron.cli.vm.network_summary import format_port, network_fields
 from novacron.cli.vm.trial_report import trial_fields
 from novacron.errors import ApiError
@@ -97,6 +97,7 @@ def _format_vm_list(
         for vm in vms
         if _runs_since_loss(vm, missing.get(vm.get("taken_from") or ""))
     ]
+    notes += [f"{cell(vm['name'])} gets {size}" for vm in vms if (size := pending_size(vm))]
     notes += [_missing_node_note(node, vms) for node in nodes if node["status"] != "up"]
     if tags and not vms:
         return "\n".join([f"no VM has the tag {' or '.join(tags)}", *notes])
@@ -134,8 +135,8 @@ def _vm_table_row(vm: responses.VmSummary) -> list[object]:
     return [
         vm["name"],
         vm["state"],
-        vm["cpus"],
-        format_size(vm["memory_bytes"]),
+        vm.get("running_cpus", vm["cpus"]),
+        format_size(vm.get("running_memory_bytes", vm["memory_bytes"])),
         _format_address(vm),
         None if uptime is None else format_seconds(uptime),
     ]
@@ -204,7 +205,7 @@ def display_fields(vm: Mapping[str, object]) -> dict[str, Any]:
             continue
         if (name, value) == ("project", DEFAULT_PROJECT):
             continue
-        if name == "uuid":  # The same as guest_uuid, which takes its label.
+        if name in ("uuid", "mac_addresses"):  # guest_uuid and the NICs show the same.
             continue
         shown[_LABELS.get(name, name)] = _format_field_for_display(name, value)
     return shown
@@ -263,7 +264,7 @@ def _format_field_for_display(name: str, value: Any) -> Any:
         return None
     if name.endswith("_bytes_per_second"):
         return f"{format_size(value)}/s"
-    if name.endswith("_bytes"):
+    if name.endswith("_bytes") and not isinstance(value, str):
         return format_size(value)
     if name.endswith("_seconds"):
         return format_seconds(value)

@@ -81,6 +81,7 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.Vm
         "why": guest.why_with_pool(vm) if guest else state.waiting,
         "image": vm.image,
         "addresses": _addresses(vm, guest),
+        "mac_addresses": [nic.mac for nic in vm.nics],
         # Earlier releases stored ports for bridged NICs, on which nothing listens.
         "publish": [
             port_view(port) for nic in vm.nics if nic.kind != "bridge" for port in nic.publish

@@ -44,6 +44,24 @@ def test_without_an_action_they_are_listed_in_80_columns(
     assert "novacron vm create" in run("vm", *at(node))[1]
 
 
+def test_a_size_that_waits_for_a_restart_is_not_shown_as_the_vms_size(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    web, db = vm_view(running_cpus=1, running_memory_bytes=2**30), vm_view("db", running_cpus=4)
+    rest.by_path[VMS] = (200, {"vms": [web, db]})
+    lines = run("vm", "list", *at(node))[1].splitlines()
+    assert [line.split()[2:5] for line in lines[1:3]] == [["1", "1.0", "GiB"], ["4", "2.0", "GiB"]]
+    assert lines[4:] == [
+        "web gets 2 vCPUs and 2 GiB of memory at its next start",
+        "db gets 2 vCPUs at its next start",
+    ]
+    rest.by_path[f"{VMS}/web"] = (200, web)
+    shown = " ".join(run("vm", "show", "web", *at(node))[1].split())
+    assert "cpus: 1 (2 at the next start)" in shown
+    assert "memory: 1 GiB (2 GiB at the next start)" in shown
+    assert "running_" not in shown
+
+
 def test_machines_of_other_nodes_are_listed_with_them_and_silent_nodes_are_named(
     run: Run, node: DataDirectory, rest: Answers
 ) -> None:
