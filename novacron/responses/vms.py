@@ -77,7 +77,7 @@ FailoverWaitKind = Literal[
 class FailoverWait(TypedDict):
     """What the fail-over of a VM waits for now. Another wait may follow it."""
 
-    kind: Annotated[FailoverWaitKind, "The wait, as docs/guide/failover-waits.md names it."]
+    kind: Annotated[FailoverWaitKind, "The wait, as docs/reference/failover-waits.md names it."]
     what: Annotated[str, "What the VM waits for, in words."]
     until: float | None
     """When the wait ends at the latest, in epoch seconds; null if only the event in `ends` ends it."""

@@ -422,12 +422,8 @@ NOT_RUN: dict[str, dict[str, str]] = {
         "": "needs an array; tests/integrations/opentofu/test_lvm_pool.py runs its commands"
     },
     "windows.md": {"": "needs a Windows image; tests/cli/vm/test_password.py runs its commands"},
-    "secrets.md": {"": "needs the data of an earlier release"},
     "api.md": {"": "tests/integration/test_programs.py runs its programs"},
-    "api-retries.md": {"": "tests/api/repeats/ sends its requests"},
     "opentofu.md": {"": "tests/integrations/opentofu/test_infrastructure.py runs its examples"},
-    "api-changes.md": {"": "tests/api/operations/test_conditional.py runs its commands"},
-    "api-lists.md": {"": "tests/api/lists/test_selection.py makes its calls"},
     "certificate.md": {"": "needs a public CA; tests/api/test_own_certificate.py uses its own"},
     "cluster-test.md": {
         "": "takes minutes; tests/guest/self_test.py runs it and prints its output"
@@ -448,12 +444,6 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "database.md": {"The cache": "is for Redis; tests/cache/test_guide.py checks it"},
     "audit.md": {"Protecting the anchors": "is SQL; tests/cluster/anchoring/test_node.py runs it"},
     "boot-analysis.md": {"": "shows no output; tests/boot/analysis has each analysis"},
-    "trial-report.md": {
-        "": "tests/orchestration/imports/sources/test_trial_nics.py has this guest"
-    },
-    "moving-in-networks.md": {
-        "": "needs VLANs at a source; tests/orchestration/imports/sources/test_segments.py maps them"
-    },
     "from-proxmox.md": {"": "needs Proxmox VE; moving-in.md runs the same commands on libvirt"},
     "from-vmware.md": {"": "needs ESXi; moving-in.md runs the same commands on libvirt"},
     "two-networks.md": {"": "tests/integration/test_second_address.py runs its commands"},

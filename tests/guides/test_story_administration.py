@@ -13,7 +13,7 @@ STORY = Story(
     [
         "teams.md",
         "projects.md",
-        "project-names.md",
+        "move-between-projects.md",
         "access.md",
         "logins.md",
         "command-line.md",
@@ -21,7 +21,6 @@ STORY = Story(
         "monitoring.md",
         "audit.md",
         "security.md",
-        "confinement.md",
         "database.md",
     ],
 )

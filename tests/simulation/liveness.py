@@ -1,6 +1,6 @@
 """A protected VM runs again within 30 seconds of the last wait that the manual allows.
 
-The waits are those of docs/guide/failover-waits.md. Their bounds are written out here, and their
+The waits are those of docs/reference/failover-waits.md. Their bounds are written out here, and their
 causes are read from the world, so that neither a constant nor a decision of the product can excuse it.
 """
 

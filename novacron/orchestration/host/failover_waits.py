@@ -1,4 +1,4 @@
-"""Everything that a fail-over waits for. docs/guide/failover-waits.md has the same list."""
+"""Everything that a fail-over waits for. docs/reference/failover-waits.md has the same list."""
 
 from __future__ import annotations
 

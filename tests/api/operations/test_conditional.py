@@ -315,7 +315,7 @@ async def refusals_and_spellings(admin: Visitor) -> None:
 
 
 async def follow_the_guide(node: Node) -> None:
-    page = await trio.Path(Path(__file__).parents[3], "docs/guide/api-changes.md").read_text()
+    page = await trio.Path(Path(__file__).parents[3], "docs/reference/api-changes.md").read_text()
     script = "\n".join(line for line in page.splitlines() if line.startswith("    "))
     given = {"NODE": node.real.url.removeprefix("http://"), "TOKEN": node.real.admin_token}
     ran = await trio.run_process(

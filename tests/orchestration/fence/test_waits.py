@@ -206,7 +206,7 @@ async def test_a_long_heartbeat_whose_answer_outlasts_a_short_lease_may_have_bee
 
 
 def test_the_manual_lists_exactly_the_waits_that_a_node_can_show():
-    page = (Path(__file__).parents[3] / "docs/guide/failover-waits.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/failover-waits.md").read_text()
     listed = re.findall(r"^\| `(\w+)`", page, re.MULTILINE)
     assert listed == [*WAITS]
     assert {*listed} == {*get_args(responses.FailoverWaitKind)}
