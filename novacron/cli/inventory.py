@@ -17,7 +17,7 @@ from novacron.cli.options import flag, one_of, option
 from novacron.cli.output.result import prints_json
 from novacron.cli.output.tables import as_json
 from novacron.cli.vm.access import ssh_options
-from novacron.cli.vm.show import TAG_FILTER, with_tags
+from novacron.cli.vm.selection import TAG_FILTER, with_tags
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 
 if TYPE_CHECKING:

@@ -11,6 +11,7 @@ from novacron.cli.options import DRY_RUN, QUIET, TASK, flag, option
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import parse_duration
 from novacron.cli.vm.arguments import VMS, drop_unset
+from novacron.cli.vm.selection import NAMES_OR_TAG, StartOnSelection
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -30,22 +31,30 @@ COMMANDS = [
     Command(
         "start - Start VMs",
         "Start VMs and wait until they run.",
-        {"novacron vm start web db": ""},
-        Start("POST /vms/{names}/start", "{subject} is running", notes=True),
-        VMS,
+        {"novacron vm start web db": "", "novacron vm start --tag prod": "all with a tag"},
+        StartOnSelection(
+            "POST /vms/{names}/start",
+            "{subject} is running",
+            needs_nothing=lambda vm: vm["state"] == "running",
+        ),
+        NAMES_OR_TAG,
         DRY_RUN,
     ),
     Command(
         "stop - Stop VMs",
         "Ask the guests to shut down, and wait until they have. A guest that does not shut down in time\nkeeps running, and the command reports this.",
-        {"novacron vm stop web db": ""},
-        Start(
+        {
+            "novacron vm stop web db": "",
+            "novacron vm stop --tag prod --node node-b": "those with a tag on one node",
+        },
+        StartOnSelection(
             "POST /vms/{names}/stop",
             "{subject} is stopped",
             lambda args: drop_unset({"force": args.force, "timeout": args.timeout}),
-            notes=True,
+            # A VM that waits for its start would otherwise run soon after.
+            needs_nothing=lambda vm: vm["state"] == "stopped" and vm.get("wanted") != "running",
         ),
-        VMS,
+        NAMES_OR_TAG,
         TASK,
         _FORCE,
         option(
@@ -58,14 +67,17 @@ COMMANDS = [
     Command(
         "restart - Restart VMs",
         "Shut the guests down and start them again, applying pending `novacron vm edit` changes.",
-        {"novacron vm restart web": ""},
-        Start(
+        {
+            "novacron vm restart web": "",
+            "novacron vm restart --tag prod": "stopped VMs stay stopped",
+        },
+        StartOnSelection(
             "POST /vms/{names}/restart",
             "{subject} was restarted",
             lambda args: {"force": args.force},
-            notes=True,
+            needs_nothing=lambda vm: vm["state"] == "stopped",
         ),
-        VMS,
+        NAMES_OR_TAG,
         TASK,
         _FORCE,
         DRY_RUN,

@@ -7,20 +7,21 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from novacron.cli.client import NodeClient, ResourceMissingError, client_for
+from novacron.cli.client import NodeClient, client_for
 from novacron.cli.command import Command
 from novacron.cli.current_project import shortener
-from novacron.cli.options import flag, option
+from novacron.cli.options import flag
 from novacron.cli.output.progress import format_seconds, format_size
 from novacron.cli.output.result import print_result, prints_json
 from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import TaskRunner
 from novacron.cli.times import format_last_seen, format_time
-from novacron.cli.vm.arguments import VM, fetch_vm, parse_tags
+from novacron.cli.vm.arguments import VM, fetch_vm
 from novacron.cli.vm.check import promise_fields
 from novacron.cli.vm.growth import growth_fields, pending_size
 from novacron.cli.vm.network_summary import format_port, network_fields
+from novacron.cli.vm.selection import TAG_FILTER, fetch_vms
 from novacron.cli.vm.trial_report import trial_fields
 from novacron.errors import ApiError
 from novacron.parsing.project_names import DEFAULT_PROJECT
@@ -33,13 +34,9 @@ _NAMES_TIMEOUT_SECONDS = 3.0
 _LOSS_NOTICE_SECONDS = 60.0  # A dead node counts as heard from until its session times out.
 
 
-def with_tags(vms: list[responses.VmSummary], tags: list[str] | None) -> list[responses.VmSummary]:
-    return [vm for vm in vms if not tags or set(tags).intersection(vm.get("tags", ()))]
-
-
 def list_vms(args: argparse.Namespace) -> int:
     client = client_for(args)
-    document, vms, nodes = _fetch_vms(client, args.tags, here=args.here or args.at_node)
+    document, vms, nodes = fetch_vms(client, args.tags, here=args.here or args.at_node)
     if args.watch:
         states = [(vm["state"], vm["why"], vm["id"], _vm_table_row(vm)[:5]) for vm in vms]
         args.essence = states, [(node["name"], node["status"]) for node in nodes]
@@ -56,24 +53,6 @@ def _with_short_names(
         vm | {"name": short(vm["name"]), "networks": [*map(short, vm.get("networks", ()))]}
         for vm in vms
     ]
-
-
-def _fetch_vms(
-    client: NodeClient, tags: list[str] | None, here: object
-) -> tuple[object, list[responses.VmSummary], list[responses.NodeAnswer]]:
-    """Return the JSON document, its VMs and the other nodes; with *here*, of this node only."""
-    if not here:
-        # An older release lacks the route: the node was upgraded but not restarted yet.
-        with suppress(ResourceMissingError):
-            cluster: responses.ClusterVms = client.get("cluster/vms")
-            vms = cluster["vms"] = with_tags(cluster["vms"], tags)
-            cluster["elsewhere"] = with_tags(cluster["elsewhere"], tags)
-            if cluster["elsewhere"]:
-                vms = sorted(vms + cluster["elsewhere"], key=lambda vm: vm["name"].lower())
-            return cluster, vms, cluster["nodes"]
-    own: responses.VmList = client.get("vms")
-    own["vms"] = with_tags(own["vms"], tags)
-    return own, own["vms"], []
 
 
 def _format_vm_list(
@@ -271,15 +250,6 @@ def _format_field_for_display(name: str, value: Any) -> Any:
     return format_time(value, precise=True) if name.endswith("_at") else value
 
 
-TAG_FILTER = option(
-    "--tag TAG",
-    "only VMs with this tag; if repeated, with any of them",
-    dest="tags",
-    action="extend",
-    type=parse_tags,
-    newer=True,
-)
-
 COMMANDS = [
     Command(
         "list - List VMs",
@@ -287,6 +257,7 @@ COMMANDS = [
         {
             "novacron vm list --watch": "refresh until Ctrl-C",
             "novacron vm list --node node-b": "on one node only",
+            "novacron vm list --tag prod --node node-b": "those with a tag there",
             "novacron vm list --json | jq -r '.vms[], .elsewhere[] | .name'": "names on all nodes",
         },
         list_vms,
