@@ -321,6 +321,8 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     browser.click("Select spare")
     browser.wait_for_text("1 selected")
     browser.click("Start")
+    browser.wait_for_text("1 VM on node-", "dialog[open]")
+    submit(browser, "Start")
     done(browser, "Start shop")
     browser.click("shop")
     browser.wait_for_text("shop running", "h1")

@@ -4,9 +4,10 @@
 // `{title, load(), render(loaded)}`, and optionally `every`, its poll interval in milliseconds,
 // and `pace(loaded)`, the least time between two loads that events cause.
 
+import { route } from "./parts/address.js";
 import { connection, get, getOptional, isTemporary, loadPlannedRoutes, openSocket, sleep, user } from "./parts/api.js";
 import { sendWithConsent } from "./parts/consent.js";
-import { h, refresh, update } from "./parts/dom.js";
+import { h, redraw, refresh, update } from "./parts/dom.js";
 import { dateTime } from "./parts/format.js";
 import { findSection, missingRole, showNavigation } from "./parts/navigation.js";
 import { enterView, reloadAccess, startAs } from "./parts/projects.js";
@@ -43,6 +44,8 @@ async function retryWhileUnavailable(read, failed) {
 }
 
 function renderView() {
+  // The address changes before its event, and its parameters are not this view's.
+  if (route() !== current.route) return;
   const { view, loaded, loadedAt, error } = current;
   update(main, [
     !loaded && heading(view.title),
@@ -78,9 +81,9 @@ async function recoverFromImportError(shown, title, cause) {
 }
 
 async function showCurrentView({ keepFocus } = {}) {
-  const [name, ...rest] = location.hash.slice(2).split("/");
+  const [name, ...rest] = route().slice(2).split("/");
   const section = findSection(name, rest[0]);
-  const shown = (current = { section });
+  const shown = (current = { section, route: route() });
   const projectBefore = user.project;
   enterView(Boolean(section.inProject));
   // The buttons of the former view would act in the new project.
@@ -126,6 +129,13 @@ async function showCurrentView({ keepFocus } = {}) {
   }
 }
 
+/** A view stays, with its selection and the focus, if only its parameters change. */
+function followAddress() {
+  if (route() !== current.route) return showCurrentView();
+  redraw();
+  refresh();
+}
+
 function followEvents(delayMs = 1000) {
   const socket = openSocket("/events");
   socket.onopen = () => {
@@ -165,7 +175,7 @@ try {
   const [{ nodes }] = await readWithRetry(() => Promise.all([getOptional("/nodes"), loadPlannedRoutes()]));
   user.node = nodes?.[0].name ?? "this node";
   await startAs(identity);
-  addEventListener("hashchange", () => showCurrentView());
+  addEventListener("hashchange", followAddress);
   // Arrow keys choose one project after another, so the focus stays in the selector.
   addEventListener("projectchange", () => showCurrentView({ keepFocus: document.activeElement.matches(".project select") }));
   addEventListener("accesschange", () => showNavigation(current.section));

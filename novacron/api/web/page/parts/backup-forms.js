@@ -2,7 +2,7 @@
 
 import { call, get, path, post, prepare, user } from "./api.js";
 import { describeBackup, restoreBackup } from "./backup-restore-forms.js";
-import { bulkTitle, runOnEach } from "./bulk.js";
+import { bulkTitle, runOnEach, targetList } from "./bulk.js";
 import { h } from "./dom.js";
 import { bytes, dateTime } from "./format.js";
 import { checkbox, confirmChange, field, openForm, openOnce, select } from "./forms.js";
@@ -20,13 +20,13 @@ const ownVm = (backup) => backup.into ?? (backup.namesake ? "" : backup.vm);
 export const mayDeleteBackups = (project) => projectRecord(project)?.allows.includes("delete-backups") ?? false;
 const mayDelete = (backup) => user.role === "admin" || (mayDeleteBackups(projectOf(backup.vm)) && (!backup.schedule || backup.by_members));
 
-/** Open the dialog that backs up `vms`, which have ids and full names. */
+/** Open the dialog that backs up `vms`, which have ids, full names and nodes. */
 export const backUpMany = (vms) =>
   openOnce(async () => {
     const { targets } = await get("/backup-targets");
     if (!targets.length) throw new Error("The cluster has no backup target. An administrator can add one under Backups.");
     const title = bulkTitle("Back up", vms);
-    const fields = [select("Target", "target", targets.map(({ name }) => [name, name])), fullField()];
+    const fields = [targetList(vms), select("Target", "target", targets.map(({ name }) => [name, name])), fullField()];
     openForm(title, "Back up", fields, (request) => runOnEach(title, vms, (vm) => prepare("POST", path`/vms/${vm.id}/backups`, request), { atOnce: 4 }));
   });
 

@@ -3,17 +3,25 @@
 import { transmit } from "./api.js";
 import { obtainConsent, surprises } from "./consent.js";
 import { h, refresh } from "./dom.js";
-import { count, someOf } from "./format.js";
+import { count, ORDER, someOf } from "./format.js";
 import { openNotification, waitForTask } from "./notices.js";
 import { shortName } from "./projects.js";
-import { button, note, usageBar, warning } from "./widgets.js";
+import { button, list, note, usageBar, warning } from "./widgets.js";
 
 const AT_ONCE = 8;
+const NAMES_WITHOUT_SCROLLING = 30;
 
 const names = (vms) => someOf(vms.map((vm) => shortName(vm.name)));
 
 /** Return a title such as "Stop web" or "Stop 3 VMs". */
 export const bulkTitle = (verb, vms) => `${verb} ${vms.length === 1 ? shortName(vms[0].name) : count(vms.length, "VM")}`;
+
+/** Render all the VMs that a dialog is about, by node. */
+export function targetList(vms) {
+  const nodes = [...Map.groupBy(vms, (vm) => vm.node)].sort(([a], [b]) => ORDER.compare(a, b));
+  const line = ([node, some]) => h("p", {}, h("strong", {}, `${count(some.length, "VM")} on ${node}: `), list(some.map((vm) => shortName(vm.name))));
+  return h("div", { class: "targets", role: "group", "aria-label": "Affected VMs", tabindex: vms.length > NAMES_WITHOUT_SCROLLING && 0 }, nodes.map(line));
+}
 
 /** Wait for the task of `response`, if it has one, and return its warning. Throws unless the task is done. */
 async function finish(response) {
@@ -82,10 +90,11 @@ async function prepareAll(vms, changeOf) {
 /**
  * Obtain consent to the plan for all VMs, as consent.js does, and then change them in the background. `changeOf(vm)`
  * prepares the request, if one is needed, and is called again just before it is sent. At most `atOnce` requests and
- * their tasks are under way. `skip(vm)` may return why a VM needs nothing, such as "Already running".
+ * their tasks are under way. `skip(vm)` may return why a VM needs nothing, such as "Already running". A VM from a list
+ * has `isListed()`, and is left alone if it has dropped out of that list's filter while the dialog was open.
  */
 export async function runOnEach(title, vms, changeOf, { atOnce = AT_ONCE, skip } = {}) {
-  const skipped = Map.groupBy(vms, (vm) => skip?.(vm) || "");
+  const skipped = Map.groupBy(vms, (vm) => (vm.isListed?.() === false ? "No longer in the list, and left alone" : skip?.(vm) || ""));
   const chosen = skipped.get("") ?? [];
   skipped.delete("");
   work(title, chosen, skipped, changeOf, await obtainConsent(prepareAll(chosen, changeOf)), atOnce);

@@ -14,9 +14,19 @@ export const nodeChoices = (nodes) => sortByName(nodes).map((node) => [node.node
 export const findNode = (nodes, reference) => nodes.find((one) => one.node_id === reference) ?? nodes.find((one) => one.name === reference);
 
 /** Render a node filter. `choose` receives a node ID, or "" for all nodes. */
-export const nodeFilter = (nodes, chosen, choose) => dropdown("Node", [["", "All nodes"], ...nodeChoices(nodes)], chosen, choose);
+export const nodeFilter = (nodes, chosen, choose) => dropdown("Node", [["", "All nodes"], ...nodeChoices(nodes)], chosen, choose, { "data-value": chosen });
 
-export const filterByNode = (rows, chosen) => rows.filter((row) => !chosen || row.node_id === chosen);
+/** Define a list's filter by node. `nodes()` returns those to offer; without it, they are those of the rows. */
+export const byNode = (nodes) => ({
+  key: "node",
+  alias: "host",
+  title: "Node",
+  of: (row) => row.node,
+  choices: nodes && (() => [...new Set(sortByName(nodes()).map((node) => node.name))].map((name) => [name, name])),
+});
+
+/** Return the nodes of `missing` that the node filter of `listing` is about. */
+export const missingAmong = (listing, missing) => missing.filter(({ name }) => listing.admits("node", { node: name }));
 
 /** Render a warning about a node that did not respond. A member can do nothing with the cause. */
 export const silentNodeWarning = (text, why) => warning(text, Boolean(user.cluster_role) && note(why));

@@ -16,7 +16,13 @@ export function h(tag, attributes, ...children) {
     else if (isPresent(value)) applyAttribute(element, name, value === true ? "" : value);
   }
   element.append(...flattenChildren(children));
+  if (isPresent(attributes["data-value"])) showValue(element);
   return element;
+}
+
+/** Make a control show its `data-value`. Once the user has operated it, it ignores `value` and `selected`. */
+function showValue(control) {
+  if (control.value !== control.dataset.value) control.value = control.dataset.value;
 }
 
 function applyAttribute(element, name, value) {
@@ -55,6 +61,7 @@ function patchNode(old, fresh) {
   if (old.type === "checkbox") old.checked = fresh.checked;
   // Custom elements manage their own children.
   if (!old.localName.includes("-")) update(old, [...fresh.childNodes]);
+  if (old.hasAttribute("data-value")) showValue(old);
   return old;
 }
 

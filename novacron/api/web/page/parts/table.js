@@ -1,12 +1,15 @@
 // Tables. A column is `{title, value(item), cell(item)}`: the value is searched, sorted and
 // exported, and shown if there is no cell. `minor` columns are small on phones, `long` ones hold
 // sentences, `wraps` ones hold lists, `figures` never wrap, `descending` ones sort the largest first,
-// and `unlisted` ones are only searched and exported. `end` and `tight` columns hold buttons and
-// checkboxes, which are hidden from the viewer role.
+// and `unlisted` ones are shown only if the user chooses them. `end` and `tight` columns hold buttons
+// and checkboxes, which are hidden from the viewer role.
 
+import { addressWith, parameter, setParameters } from "./address.js";
 import { h, redraw } from "./dom.js";
 import { csv, MAX_NAMED, ORDER } from "./format.js";
 import { withCommands } from "./manual.js";
+import { Query } from "./query.js";
+import { choicesAmong, columnChooser, densityButton, filterControl, isDense } from "./table-controls.js";
 import { button, empty, list, note, row, search } from "./widgets.js";
 
 const PAGE_ROWS = 50;
@@ -16,6 +19,11 @@ function compare(a, b) {
   if (a == null || b == null) return (a != null) - (b != null);
   return typeof a === "number" ? a - b : ORDER.compare(a, b);
 }
+
+/** Return a title as the page's address has it. */
+const slug = (title) => title.toLowerCase().replace(/[^a-z0-9]+/g, "-");
+const firstDirection = (column) => (column.descending ? -1 : 1);
+const orderName = (column, direction) => `${direction < 0 ? "-" : ""}${slug(column.title)}`;
 
 const columnClasses = (column) => ["minor", "long", "wraps", "figures", "end", "tight"].filter((name) => column[name]).join(" ");
 const plainHead = (column) =>
@@ -40,7 +48,7 @@ function dataCell(column, item) {
   return cell;
 }
 
-export function table(columns, items, emptyText, head = plainHead) {
+export function table(columns, items, emptyText, head = plainHead, key = "table") {
   if (!items.length) return empty(emptyText);
   const line = (item) =>
     h(
@@ -50,27 +58,25 @@ export function table(columns, items, emptyText, head = plainHead) {
     );
   const heads = h("thead", {}, h("tr", {}, columns.map(head)));
   const whole = h("table", {}, heads, h("tbody", {}, items.map(line)));
-  return h("div", { class: "table", key: "table" }, whole);
+  return h("div", { class: "table", key }, whole);
 }
 
-/** Return the items on page `wanted`, and the buttons that call `turn` with another page. */
+/** Return the items on page `wanted`, and the buttons that call `turn` with another. Both are as in the address: "" or from 2. */
 function paginate(items, wanted, turn) {
   const last = Math.max(0, Math.ceil(items.length / PAGE_ROWS) - 1);
-  const page = Math.min(wanted, last);
+  const page = Math.min(Math.max(0, (parseInt(wanted) || 1) - 1), last);
   const shown = items.slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS);
   // A disabled button would drop the keyboard's focus.
-  const turner = (text, to) => (to < 0 || to > last ? button(text, null, { "aria-disabled": "true" }) : button(text, () => turn(to)));
+  const turner = (text, to) => (to < 0 || to > last ? button(text, null, { "aria-disabled": "true" }) : button(text, () => turn(to ? to + 1 : "")));
   const position = note(`${page * PAGE_ROWS + 1}–${page * PAGE_ROWS + shown.length} of ${items.length}`);
   return [shown, last > 0 && row(position, turner("Previous", page - 1), turner("Next", page + 1))];
 }
 
-const pages = new Map();
-
 /** A table that can have thousands of rows, beside others in a view. `name` tells it from those. */
 export function pagedTable(name, columns, items, emptyText) {
-  const key = `${location.hash} ${name}`;
-  const [shown, pager] = paginate(items, pages.get(key) ?? 0, (page) => {
-    pages.set(key, page);
+  const key = `${slug(name)}-page`;
+  const [shown, pager] = paginate(items, parameter(key), (page) => {
+    setParameters({ [key]: page });
     redraw();
   });
   return [table(columns, shown, emptyText), pager];
@@ -88,32 +94,75 @@ export function exportButton(name, columns, items) {
   });
 }
 
-/** A table with search, sorting and pagination. Only the current page is rendered. */
+/**
+ * A table with search, exact filters, sorting, a choice of columns and pagination. Only the current page is rendered.
+ * The page's address holds all those choices. query.js describes `filters`; a second list in a view needs a `prefix`.
+ */
 export class Listing {
-  words = [];
-  page = 0;
+  #query = null;
   #sorting = {};
+  #matching = {};
+  #choices = {};
   #texts = new WeakMap();
+  #showsChooser = false;
 
-  constructor(name, columns, sorted) {
-    Object.assign(this, { name, columns, sorted: sorted && columns.find((one) => one.title === sorted) });
-    this.direction = this.sorted?.descending ? -1 : 1;
+  constructor(name, columns, sorted, { filters = [], prefix } = {}) {
+    Object.assign(this, { name, columns, filters, prefix });
+    const column = sorted && columns.find((one) => one.title === sorted);
+    this.usualOrder = column ? orderName(column, firstDirection(column)) : "";
+    // The first one names the row.
+    this.optional = columns.filter((one) => one.title).slice(1);
   }
 
-  /** Return the items that match the search, sorted. */
+  #parameterName = (name) => (this.prefix ? `${this.prefix}-${name}` : name);
+  #read = (name) => parameter(this.#parameterName(name));
+  #parameters = (changes) => Object.fromEntries(Object.entries({ page: "", ...changes }).map(([name, value]) => [this.#parameterName(name), value]));
+
+  #change(changes) {
+    setParameters(this.#parameters(changes));
+    redraw();
+  }
+
+  get query() {
+    const text = this.#read("q");
+    if (this.#query?.text !== text) this.#query = new Query(text, this.filters);
+    return this.#query;
+  }
+
+  /** Return whether the filter `key` lets `item` through, which need not be one of the rows. */
+  admits = (key, item) => this.query.passes(item, this.query.termsOf(key));
+
+  /** Render a link that narrows this list to one value of the filter `key`. */
+  filterLink = (key, value, text = value) => h("a", { href: addressWith(this.#parameters({ q: this.query.with(key, value) })) }, text);
+
+  /** Return the items that pass the filters and match the search, sorted. */
   found(items) {
+    const { query } = this;
     const sorted = this.#sort(items);
-    return this.words.length ? sorted.filter((item) => this.words.every((word) => this.#text(item).includes(word))) : sorted;
+    if (query.isEmpty) return sorted;
+    if (this.#matching.sorted !== sorted || this.#matching.query !== query) {
+      const result = sorted.filter((item) => query.passes(item) && query.words.every((word) => this.#text(item).includes(word)));
+      this.#matching = { sorted, query, result };
+    }
+    return this.#matching.result;
+  }
+
+  #order() {
+    for (const name of [this.#read("sort"), this.usualOrder]) {
+      const column = this.columns.find((one) => one.value && slug(one.title) === name.replace(/^-/, ""));
+      if (column) return { column, direction: name.startsWith("-") ? -1 : 1 };
+    }
+    return {};
   }
 
   /** Sort `items`, unless that was the last thing done: each key typed into the search renders again. */
   #sort(items) {
-    const { sorted: column, direction } = this;
+    const { column, direction } = this.#order();
     const last = this.#sorting;
     if (!column) return items;
     if (last.items !== items || last.column !== column || last.direction !== direction) {
-      const keyed = items.map((item) => [column.value(item), item]).sort(([a], [b]) => direction * compare(a, b));
-      this.#sorting = { items, column, direction, result: keyed.map(([, item]) => item) };
+      const keyed = items.map((item) => [column.value(item), item]).sort((a, b) => direction * compare(a[0], b[0]));
+      this.#sorting = { items, column, direction, result: keyed.map((pair) => pair[1]) };
     }
     return this.#sorting.result;
   }
@@ -126,29 +175,70 @@ export class Listing {
     return this.#texts.get(item);
   }
 
-  /** `tools` stand beside the search, and `actions` in a line of their own. */
-  render(items, emptyText, tools, actions) {
-    const found = this.found(items);
-    const [shown, pager] = paginate(found, this.page, (page) => this.#change({ page }));
-    const find = (text) => this.#change({ words: text.toLowerCase().split(/\s+/).filter(Boolean) });
+  #shownColumns() {
+    const chosen = this.#read("columns");
+    const isChosen = (column) => (chosen ? chosen.split(",").includes(slug(column.title)) : !column.unlisted);
+    return this.columns.filter((column) => !this.optional.includes(column) || isChosen(column));
+  }
+
+  #chooseColumns = (columns) => {
+    const isUsual = this.optional.every((one) => columns.includes(one) === !one.unlisted);
+    this.#change({ page: this.#read("page"), columns: isUsual ? "" : columns.map((one) => slug(one.title)).join() || "none" });
+  };
+
+  #filterControls(items) {
+    if (this.#choices.items !== items) this.#choices = { items, among: this.filters.map((one) => !one.choices && choicesAmong(one, items)) };
+    const choose = (filter) => (value) => this.#change({ q: this.query.with(filter.key, value) });
+    return this.filters.map((one, n) => filterControl(one, one.choices?.() ?? this.#choices.among[n], this.query, choose(one)));
+  }
+
+  #tableTools(found) {
+    const toggle = () => {
+      this.#showsChooser = !this.#showsChooser;
+      redraw();
+    };
+    return [button("Columns", toggle, { "aria-expanded": String(this.#showsChooser) }), densityButton(), exportButton(this.name, this.columns, found)];
+  }
+
+  #noMatches() {
+    const keys = this.filters.map(({ key }) => `${key}:`).join(", ");
+    const mayBeMistyped = keys && this.query.words.some((word) => /^-?[a-z]+:/.test(word));
+    const showAll = h("a", { href: addressWith(this.#parameters({ q: "" })) }, "Show all");
+    return ["No matches. ", mayBeMistyped && `The filters of this list are ${keys} each followed by a value. `, showAll];
+  }
+
+  /** `tools` stand beside the search, and `actions` in a line of their own. `instead` replaces the rows while they are unknown. */
+  render(items, emptyText, tools, actions, instead) {
+    const { query } = this;
+    const found = instead ? [] : this.found(items);
+    const columns = this.#shownColumns();
+    const [shown, pager] = paginate(found, this.#read("page"), (page) => this.#change({ page }));
+    const matches = h("small", { role: "status" }, !query.isEmpty && !instead && items.length > 0 && `${found.length} of ${items.length}`);
+    const example = this.filters.length > 0 && `Search, or ${this.filters[0].key}:…`;
     return [
-      row(search(find), tools, found.length > 0 && exportButton(this.name, this.columns, found)),
+      h(
+        "div",
+        { class: `row list-tools${isDense() ? " dense" : ""}`, key: "list-tools" },
+        search((q) => this.#change({ q }), query.text, example),
+        this.#filterControls(items),
+        matches,
+        tools,
+        found.length > 0 && this.#tableTools(found),
+      ),
+      this.#showsChooser && found.length > 0 && columnChooser(this.optional, columns, this.#chooseColumns),
       actions,
-      table(this.columns.filter((one) => !one.unlisted), shown, items.length ? "No matches." : emptyText, this.#head),
+      // Other columns, or another density, need another fit.
+      instead || table(columns, shown, items.length ? this.#noMatches() : emptyText, this.#head, `table ${isDense()} ${this.#read("columns")}`),
       pager,
     ];
   }
 
   #head = (column) => {
     if (!column.value) return plainHead(column);
-    const direction = column === this.sorted ? this.direction : 0;
-    const sort = () => this.#change({ sorted: column, direction: -direction || (column.descending ? -1 : 1) });
-    const order = ["descending", null, "ascending"][direction + 1];
-    return h("th", { class: columnClasses(column), "aria-sort": order }, button(column.title, sort, { class: "plain" }));
+    const order = this.#order();
+    const direction = column === order.column ? order.direction : 0;
+    const next = orderName(column, -direction || firstDirection(column));
+    const sort = () => this.#change({ sort: next === this.usualOrder ? "" : next });
+    return h("th", { class: columnClasses(column), "aria-sort": ["descending", null, "ascending"][direction + 1] }, button(column.title, sort, { class: "plain" }));
   };
-
-  #change(changes) {
-    Object.assign(this, { page: 0 }, changes);
-    redraw();
-  }
 }

@@ -1,7 +1,7 @@
 // The actions on the selected VMs of the list.
 
 import { get, path, prepare } from "./api.js";
-import { bulkTitle, runOnEach } from "./bulk.js";
+import { bulkTitle, runOnEach, targetList } from "./bulk.js";
 import { h } from "./dom.js";
 import { parseList, sortByName } from "./format.js";
 import { checkbox, field, nameField, openForm, openOnce, select } from "./forms.js";
@@ -19,19 +19,21 @@ const ifStopped = (why) => (vm) => vm.state === "stopped" && why;
 
 function start(vms) {
   const skip = (vm) => vm.state === "running" && "Already running";
-  return runOnEach(bulkTitle("Start", vms), vms, (vm) => (vm.state === "paused" ? prepare("POST", path`/vms/${vm.id}/resume`) : prepare("POST", path`/vms/${vm.id}/start`)), { skip });
+  const changeOf = (vm) => (vm.state === "paused" ? prepare("POST", path`/vms/${vm.id}/resume`) : prepare("POST", path`/vms/${vm.id}/start`));
+  const title = bulkTitle("Start", vms);
+  openForm(title, "Start", targetList(vms), () => runOnEach(title, vms, changeOf, { skip }));
 }
 
 function stop(vms) {
   const title = bulkTitle("Stop", vms);
-  openForm(title, "Stop", forceCheckbox(), (request) =>
+  openForm(title, "Stop", [targetList(vms), forceCheckbox()], (request) =>
     runOnEach(title, vms, (vm) => prepare("POST", path`/vms/${vm.id}/stop`, request), { skip: ifStopped("Already stopped") }),
   );
 }
 
 function restart(vms) {
   const title = bulkTitle("Restart", vms);
-  openForm(title, "Restart", [h("p", {}, "Stopped VMs stay stopped."), forceCheckbox()], (request) =>
+  openForm(title, "Restart", [targetList(vms), h("p", {}, "Stopped VMs stay stopped."), forceCheckbox()], (request) =>
     runOnEach(title, vms, (vm) => prepare("POST", path`/vms/${vm.id}/restart`, request), { skip: ifStopped("Not running") }),
   );
 }
@@ -47,7 +49,7 @@ async function migrate(vms) {
     select("Destination node", "to", open.map(destinationChoice), null, { hint: `Running VMs migrate live, ${COPIES_AT_ONCE} at a time` }),
     checkbox("Migrate offline (shuts down the VMs)", "offline"),
   ];
-  openForm(title, "Migrate", fields, (request) => {
+  openForm(title, "Migrate", [targetList(vms), fields], (request) => {
     const node = open.find((one) => one.node_id === request.to);
     const skip = (vm) => isOn(node)(vm) && `Already on ${node.name}`;
     return runOnEach(title, vms, (vm) => prepare("POST", path`/vms/${vm.id}/migrate`, request), { atOnce: COPIES_AT_ONCE, skip });
@@ -63,7 +65,7 @@ function snapshotName() {
 function snapshot(vms) {
   const title = bulkTitle("Snapshot of", vms);
   const fields = [nameField(snapshotName()), checkbox("Include the memory of running VMs", "memory", true)];
-  openForm(title, "Take snapshot", fields, (request) =>
+  openForm(title, "Take snapshot", [targetList(vms), fields], (request) =>
     runOnEach(title, vms, (vm) => prepare("POST", path`/vms/${vm.id}/snapshots`, request), { atOnce: COPIES_AT_ONCE }),
   );
 }
@@ -82,7 +84,7 @@ function tag(vms) {
     field("Add tags", "add", { parse: parseTags, blank: [], hint: "For example prod, web. Backup schedules can select VMs by tag" }),
     field("Remove tags", "remove", { parse: parseTags, blank: [], hint: `In use: ${present.slice(0, 50).join(", ") || "none"}` }),
   ];
-  openForm(title, "Save", fields, ({ add, remove }) => {
+  openForm(title, "Save", [targetList(vms), fields], ({ add, remove }) => {
     if (!add.length && !remove.length) throw new Error("Enter tags to add or to remove.");
     return runOnEach(title, vms, async (vm) => {
       // The request replaces all tags, and the list may be old.
@@ -100,7 +102,7 @@ function changeSettings(vms) {
     setting("Start at boot", "autostart", AUTOSTART),
     setting("Protection against deletion", "protect", [["on", "On"], ["off", "Off"]], { parse: (text) => text === "on" }),
   ];
-  openForm(title, "Save", fields, (request) => {
+  openForm(title, "Save", [targetList(vms), fields], (request) => {
     if (!Object.keys(request).length) throw new Error("Choose a setting to change.");
     return runOnEach(title, vms, (vm) => prepare("PATCH", path`/vms/${vm.id}`, request));
   });
@@ -108,27 +110,31 @@ function changeSettings(vms) {
 
 // The list is opened far more often than these dialogs, so it does not load their modules.
 // They call `openOnce` themselves, which would ignore a nested call.
-const withFullNames = (vms) => vms.map((vm) => ({ id: vm.id, name: vm.full_name }));
+const withFullNames = (vms) => vms.map((vm) => ({ ...vm, name: vm.full_name }));
 const backUp = async (vms) => void (await import("./backup-forms.js")).backUpMany(withFullNames(vms));
 const schedule = async (vms) => void (await import("./backup-schedule-forms.js")).scheduleBackups(withFullNames(vms));
 
-/** The line is there without a selection too: the rows must not move under the pointer when the first is ticked. */
-export function bulkActions(vms) {
+/**
+ * Render the actions on `selected`. `isListed(id)` says whether the list still shows a VM. The line is there
+ * without a selection too: the rows must not move under the pointer when the first is ticked.
+ */
+export function bulkActions(selected, isListed) {
+  const action = (text, act) => actionButton(text, () => act(selected.map((vm) => ({ ...vm, isListed: () => isListed(vm.id) }))));
   const attributes = { class: "row selection changes", key: "selection", role: "group", "aria-label": "Selected VMs" };
-  if (!vms.length) return h("div", attributes, note("Select VMs to act on several at once."));
+  if (!selected.length) return h("div", attributes, note("Select VMs to act on several at once."));
   return h(
     "div",
     attributes,
-    h("span", {}, `${vms.length} selected`),
-    actionButton("Start", () => runRequest(() => start(vms))),
-    actionButton("Stop", () => stop(vms)),
-    actionButton("Restart", () => restart(vms)),
-    actionButton("Migrate", () => openOnce(() => migrate(vms))),
-    actionButton("Snapshot", () => snapshot(vms)),
-    actionButton("Back up", () => runRequest(() => backUp(vms))),
-    actionButton("Schedule backups", () => runRequest(() => schedule(vms))),
-    actionButton("Tags", () => tag(vms)),
-    actionButton("Settings", () => changeSettings(vms)),
-    actionButton("Delete", () => deleteVms(vms)),
+    h("span", {}, `${selected.length} selected`),
+    action("Start", start),
+    action("Stop", stop),
+    action("Restart", restart),
+    action("Migrate", (vms) => openOnce(() => migrate(vms))),
+    action("Snapshot", snapshot),
+    action("Back up", (vms) => runRequest(() => backUp(vms))),
+    action("Schedule backups", (vms) => runRequest(() => schedule(vms))),
+    action("Tags", tag),
+    action("Settings", changeSettings),
+    action("Delete", deleteVms),
   );
 }

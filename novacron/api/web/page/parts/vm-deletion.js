@@ -1,7 +1,7 @@
 // Dialogs that delete VMs, by default to the trash, and that end a VM's protection.
 
 import { path, prepare } from "./api.js";
-import { bulkTitle, runOnEach } from "./bulk.js";
+import { bulkTitle, runOnEach, targetList } from "./bulk.js";
 import { h } from "./dom.js";
 import { count, someOf } from "./format.js";
 import { checkbox, confirmChange, openPlannedForm } from "./forms.js";
@@ -37,9 +37,9 @@ export function deleteVms(vms) {
   const guarded = vms.filter((vm) => vm.protect);
   const running = vms.filter((vm) => runs(vm) && !vm.protect);
   const fields = [
+    targetList(vms),
     trashFields(vms),
     running.length > 0 && checkbox(`Power off and delete the ${count(running.length, "running VM")} too`, "force"),
-    h("p", {}, `Selected: ${names(vms)}.`),
     guarded.length > 0 && warning(`Protected, and so not deleted: ${names(guarded)}.`),
   ];
   // The dialog's word holds for a VM that has since been unprotected or stopped. One that has started is refused by its node.

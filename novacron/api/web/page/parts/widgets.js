@@ -76,17 +76,19 @@ export const errorBanner = (error, more) =>
 export const options = (choices, chosen) =>
   choices.map(([value, text]) => h("option", { value, key: value, selected: value === chosen }, text));
 
-export const dropdown = (label, choices, chosen, choose) =>
+export const dropdown = (label, choices, chosen, choose, attributes) =>
   h(
     "select",
-    { "aria-label": label, key: label, onchange: (event) => choose(event.target.value) },
+    { "aria-label": label, key: label, onchange: (event) => choose(event.target.value), ...attributes },
     options(choices, chosen),
   );
 
-export const search = (find) =>
+/** Render a search field. With `text`, it shows that whatever was typed before. */
+export const search = (find, text, placeholder) =>
   h("input", {
     type: "search",
-    placeholder: "Search",
+    "data-value": text,
+    placeholder: placeholder || "Search",
     "aria-label": "Search",
     maxlength: 200,
     oninput: (event) => find(event.target.value),

@@ -2,8 +2,8 @@
 
 import { loadReceivers, receivers } from "../parts/alert-receivers.js";
 import { get } from "../parts/api.js";
-import { filterByNode, missingNodeWarnings, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
-import { h, redraw } from "../parts/dom.js";
+import { byNode, missingAmong, missingNodeWarnings, NODE_COLUMN } from "../parts/cluster.js";
+import { h } from "../parts/dom.js";
 import { day, timeOfDay } from "../parts/format.js";
 import { withManualLinks } from "../parts/manual.js";
 import { isMember } from "../parts/projects.js";
@@ -42,26 +42,23 @@ const deliveryWarning = ({ node, kind, name, error }) =>
 
 export default (tab) => {
   if (tab === "receivers" && !isMember()) return receiversView();
-  const listing = new Listing("alerts", COLUMNS);
-  let chosen = "";
-
-  function choose(id) {
-    chosen = id;
-    redraw();
-  }
+  let nodes = [];
+  const listing = new Listing("alerts", COLUMNS, null, { filters: [byNode(() => nodes), { key: "severity", title: "Severity", of: (alert) => alert.severity }] });
+  const ofChosenNodes = (rows) => rows.filter((row) => listing.admits("node", row));
 
   return {
     title: "Alerts",
     load: () => Promise.all([get("/cluster/alerts"), get("/nodes")]),
-    render([{ alerts, receivers: deliveries, problems, missing_nodes }, { nodes }]) {
-      const missing = filterByNode(missing_nodes, chosen);
+    render([{ alerts, receivers: deliveries, problems, missing_nodes }, listed]) {
+      nodes = listed.nodes;
+      const missing = missingAmong(listing, missing_nodes);
       return [
-        heading("Alerts", nodeFilter(nodes, chosen, choose)),
+        heading("Alerts"),
         tabs("Active"),
         missingNodeWarnings(missing, "alerts"),
-        filterByNode(problems, chosen).map(({ node, problem }) => warning(`${node}: ${problem}`)),
-        filterByNode(deliveries, chosen).map(deliveryWarning),
-        listing.render(filterByNode(alerts, chosen), missing.length ? "No alerts on the nodes that responded." : "No alerts."),
+        ofChosenNodes(problems).map(({ node, problem }) => warning(`${node}: ${problem}`)),
+        ofChosenNodes(deliveries).map(deliveryWarning),
+        listing.render(alerts, missing.length ? "No alerts on the nodes that responded." : "No alerts."),
       ];
     },
   };

@@ -1,5 +1,6 @@
 // The audit log of all nodes. Searches run on the nodes, since a log may not fit in a browser.
 
+import { parameter, setParameters } from "../parts/address.js";
 import { get, getOptional } from "../parts/api.js";
 import { missingNodeWarnings, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
 import { h, refresh } from "../parts/dom.js";
@@ -64,13 +65,17 @@ const EXPORTED = [
 
 export default () => {
   let known;
-  let words = "";
-  let chosen = "";
+  let asked;
   /** The cursor of each page after the first. */
   let cursors = [];
 
-  function goToPage(pages, text = words, node = chosen) {
-    [cursors, words, chosen] = [pages, text, node];
+  function goToPage(pages) {
+    cursors = pages;
+    refresh();
+  }
+
+  function change(parameters) {
+    setParameters(parameters);
     refresh();
   }
 
@@ -79,6 +84,9 @@ export default () => {
     every: 15000,
     async load() {
       names = known ??= await loadNames();
+      const [words, chosen] = [parameter("q"), parameter("node")];
+      // A cursor belongs to one search.
+      if (asked !== `${chosen} ${words}`) [asked, cursors] = [`${chosen} ${words}`, []];
       const pages = cursors;
       const query = { search: words, limit: 50, ...(chosen && { node: chosen }), ...(pages.length && { cursor: pages.at(-1) }) };
       const [page, { nodes }] = await Promise.all([get(`/cluster/audit?${new URLSearchParams(query)}`), get("/nodes")]);
@@ -86,10 +94,10 @@ export default () => {
       return { pages, nodes, ...page };
     },
     render: ({ pages, nodes, records, cursor, more, damaged, missing_nodes }) => [
-      heading("Audit log", nodeFilter(nodes, chosen, (id) => goToPage([], words, id))),
+      heading("Audit log", nodeFilter(nodes, parameter("node"), (node) => change({ node }))),
       missingNodeWarnings(missing_nodes, "audit records"),
       damaged.map((name) => warning(`Corrupt audit records of ${name} were skipped. Run \`novacron audit verify\` on that node.`)),
-      row(search((text) => goToPage([], text)), exportButton("audit", EXPORTED, records)),
+      row(search((q) => change({ q }), parameter("q")), exportButton("audit", EXPORTED, records)),
       table(COLUMNS, records, more ? "No matches so far. Select Older to continue the search." : "No matches."),
       row(
         button("Newer", () => goToPage(pages.slice(0, -1)), { disabled: !pages.length }),

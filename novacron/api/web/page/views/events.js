@@ -1,19 +1,26 @@
 // Events of all nodes, as sentences. Each poll fetches only new events.
 
 import { get } from "../parts/api.js";
-import { clusterHeading, filterByNode, missingNodeWarnings, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
-import { h, redraw } from "../parts/dom.js";
+import { byNode, clusterHeading, missingAmong, missingNodeWarnings, NODE_COLUMN } from "../parts/cluster.js";
+import { h } from "../parts/dom.js";
 import { Chronicle } from "../parts/event-sentences.js";
 import { dateTime } from "../parts/format.js";
 import { withCommands } from "../parts/manual.js";
 import { FAILURE_FIELDS } from "../parts/notices.js";
 import { Listing } from "../parts/table.js";
-import { dropdown, link, warning } from "../parts/widgets.js";
+import { link, warning } from "../parts/widgets.js";
 
 const isProblem = ({ tone }) => tone === "bad" || tone === "warn";
 
-const KINDS = [["", "All events"], ["problem", "Problems"], ["vm", "VMs"], ["task", "Tasks"], ["node", "Nodes"], ["image", "Images"]];
-const PERIODS = [["", "Any time"], ["600", "Last 10 minutes"], ["3600", "Last hour"], ["86400", "Last day"]];
+const KINDS = [["problem", "Problems"], ["vm", "VMs"], ["task", "Tasks"], ["node", "Nodes"], ["image", "Images"]];
+const PERIODS = [["10m", "Last 10 minutes", 600], ["1h", "Last hour", 3600], ["1d", "Last day", 86400]];
+
+const periodsOf = (event) => PERIODS.filter(([, , seconds]) => event.time > Date.now() / 1000 - seconds).map(([name]) => name);
+
+const FILTERS = [
+  { key: "kind", title: "Kind", all: "All events", of: (event) => [event.kind, isProblem(event) && "problem"], choices: () => KINDS },
+  { key: "last", title: "Period", all: "Any time", of: periodsOf, choices: () => PERIODS },
+];
 
 const sentenceCell = (event) => [
   h("span", { class: `badge ${event.tone ?? ""}` }, withCommands(event.sentence)),
@@ -27,21 +34,11 @@ const COLUMNS = [
 ];
 
 export default () => {
-  const listing = new Listing("events", COLUMNS);
+  let nodes = [];
+  const listing = new Listing("events", COLUMNS, null, { filters: [...FILTERS, byNode(() => nodes)] });
   const chronicle = new Chronicle();
   const lost = new Set();
-  const chosen = { node: "", kind: "", seconds: "" };
   let cursor;
-
-  const choose = (filter) => (value) => {
-    chosen[filter] = value;
-    redraw();
-  };
-
-  function isChosen(event) {
-    const isOfKind = chosen.kind === "problem" ? isProblem(event) : !chosen.kind || event.kind === chosen.kind;
-    return isOfKind && (!chosen.seconds || event.time > Date.now() / 1000 - chosen.seconds);
-  }
 
   return {
     title: "Events",
@@ -53,18 +50,14 @@ export default () => {
         for (const name of page.lost) lost.add(name);
         cursor = page.cursor;
       } while (page.more);
-      return { events: chronicle.newestFirst(), missing: page.missing_nodes, nodes: (await get("/nodes")).nodes };
+      ({ nodes } = await get("/nodes"));
+      return { events: chronicle.newestFirst(), missing: page.missing_nodes };
     },
-    render: ({ events, missing, nodes }) => [
-      clusterHeading(
-        "Events",
-        dropdown("Kind", KINDS, chosen.kind, choose("kind")),
-        dropdown("Period", PERIODS, chosen.seconds, choose("seconds")),
-        nodeFilter(nodes, chosen.node, choose("node")),
-      ),
-      missingNodeWarnings(filterByNode(missing, chosen.node), "events"),
+    render: ({ events, missing }) => [
+      clusterHeading("Events"),
+      missingNodeWarnings(missingAmong(listing, missing), "events"),
       [...lost].map((name) => warning(`Events of ${name} may be missing: the node restarted or discarded them.`)),
-      listing.render(filterByNode(events, chosen.node).filter(isChosen), events.length ? "No matches." : "No events since the nodes started."),
+      listing.render(events, "No events since the nodes started."),
     ],
   };
 };

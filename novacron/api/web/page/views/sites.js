@@ -139,8 +139,8 @@ const troubledFirst = (copies) => copies.toSorted((a, b) => isTroubled(b) - isTr
 
 export default () => {
   const sentListing = new Listing("sent-copies", sentColumns());
-  const heldListing = new Listing("held-copies", heldColumns());
-  const awayListing = new Listing("vms-away", AWAY_COLUMNS, "VM");
+  const heldListing = new Listing("held-copies", heldColumns(), null, { prefix: "held" });
+  const awayListing = new Listing("vms-away", AWAY_COLUMNS, "VM", { prefix: "away" });
 
   function content(status, pairings) {
     const { sites, protections, sent, held, away } = status;

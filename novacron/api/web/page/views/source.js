@@ -51,6 +51,11 @@ const VM_COLUMNS = [
   { title: "Tags", unlisted: true, value: (vm) => vm.tags.join(" ") },
 ];
 
+const FILTERS = [
+  { key: "tag", title: "Tag", of: (vm) => vm.tags },
+  { key: "state", title: "State", of: (vm) => vm.state },
+];
+
 const authorization = (source) => [
   h("p", {}, "Append this line to ", h("code", {}, source.authorized_keys_file), ` on ${source.host}.`),
   copyableText("Public key", source.public_key),
@@ -88,13 +93,13 @@ export default (name) => {
   const importable = (vms) => vms.filter((vm) => !vm.imported_as);
   const boxes = { tight: true, head: () => [h("span", { class: "unseen" }, "Selected"), box("Select all", importable(found))], cell: (vm) => box(`Select ${vm.name}`, importable([vm])) };
   const buttons = { end: true, cell: (vm) => !vm.imported_as && [actionButton("Try", () => tryVm(name, vm)), actionButton("Import", () => importVms(name, [vm]))] };
-  const listing = new Listing(`${name}-vms`, [boxes, ...VM_COLUMNS, buttons], "Name");
+  const listing = new Listing(`${name}-vms`, [boxes, ...VM_COLUMNS, buttons], "Name", { filters: FILTERS });
 
   function vmList(source) {
     if (!listed) return h("div", { role: "status" }, empty(`Asking ${source.host} for its VMs…`));
     if (listed.error) return [errorBanner(listed.error), source.public_key && card("Authorize the cluster's key", authorization(source)), row(button("Try again", listAgain, { class: "primary" }))];
     found = listing.found(listed.vms);
-    // The search, such as for a tag, hides VMs from the import too.
+    // A filter or the search hides VMs from the import too.
     const chosen = importable(found).filter((vm) => selected.has(vm.id));
     const action = chosen.length ? actionButton(`Import ${count(chosen.length, "VM")}`, () => importVms(name, chosen), "primary") : note("Select VMs to import them in their start order.");
     return listing.render(listed.vms, "It has no VMs.", button("Refresh", listAgain), listed.vms.length > 0 && h("div", { class: "row selection" }, action));
