@@ -1,9 +1,9 @@
-"""Benchmark a node's REST, gRPC, events and web page against the bare libraries.
+"""Benchmark a node's REST, gRPC and events against the bare libraries.
 
 h2load requests a node's version with a token and without TLS, 16 calls at once: over 16 connections
 for REST, over one for gRPC. `bare` is h11 or h2 alone, encoding the same answer. Both servers stay
 up, with one warm-up round. `cpu_ratio_to_bare` is less sensitive to load than `ratio_to_bare`.
-Other parts measure events and the web page.
+Another part measures events.
 
 `login` alternates those REST calls between a logged-in administrator and the node's token
 (`admin_ratio`), and an empty list of VMs between a logged-in member and a project's token
@@ -60,7 +60,7 @@ from bench.harness import (
 )
 from bench.nodes.node import BootedNode, cpu_seconds
 
-PARTS = ("rest", "grpc", "events", "page", "login", "projects", "plans", "apply")
+PARTS = ("rest", "grpc", "events", "login", "projects", "plans", "apply")
 PATHS = {"rest": "/api/v1/version", "grpc": "/novacron.v1.NovaCron/Version"}
 """The version handler does almost nothing, so these paths measure request overhead."""
 MEMBER_PATH = "/api/v1/vms"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import tempfile
 from pathlib import Path
 from statistics import median
@@ -84,7 +83,3 @@ def measure_page(runs: int = 7) -> Figures:
         "sort_seconds": round(median(sorts), 3),
         "search_seconds": round(median(searches), 3),
     }
-
-
-if __name__ == "__main__":
-    print(json.dumps(measure_page()))
