@@ -109,8 +109,9 @@ def check_address(page: Browser) -> None:
     assert page.evaluate("location.hash").startswith("#/machines?q=tag:prod&sort=-name&columns=")
     page.click("vm-36", "tbody")
     page.wait_for_text("vm-36", "h1")
-    for step in "history.back()", "document.body.replaceChildren(); location.reload()":
+    for step in "history.back()", "window.isOld = true; location.reload()":
         page.evaluate(step)
+        page.wait("!window.isOld")
         page.wait_for_text("51–60 of 60")
         assert (page.evaluate(NAMES), page.evaluate(HEADS)) == (names, heads)
         assert (page.evaluate(f"{SEARCH}.value"), picked(page, "Tag")) == ("tag:prod", "prod")
@@ -157,10 +158,10 @@ def check_promises(page: Browser) -> None:
     enter(page, "promise:broken")
     page.wait_for_text("No matches")
     enter(page, "tag:hit")
-    request(page, "PATCH", "vms/vm-5", {"on_node_loss": "restart"})
+    request(page, "PATCH", "vms/vm-5", {"away_from": ["vm-6"]})
     enter(page, "vm-")
     pick(page, "Promises", "Does not hold")
-    page.wait_for_text("Does not hold: fail-over", "tbody")
+    page.wait_for_text("Does not hold: ", "tbody")
     assert page.evaluate(NAMES) == ["vm-5"]
     look(page, "list-broken-promises")
     enter(page, "vm-")

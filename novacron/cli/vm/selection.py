@@ -14,7 +14,6 @@ from novacron.cli.current_project import shortener
 from novacron.cli.options import argument, option, together
 from novacron.cli.output.result import is_silent
 from novacron.cli.output.tables import cell
-from novacron.cli.stored import ArgumentError
 from novacron.cli.vm.arguments import parse_tags
 from novacron.errors import ApiError
 from novacron.system.exits import FAILED
@@ -84,9 +83,9 @@ class StartOnSelection(Start):
 
     def __call__(self, args: Namespace) -> int:
         if args.names and args.tags:
-            raise ArgumentError("names and --tag exclude each other")
+            args.parser.error("names and --tag exclude each other")
         if not (args.names or args.tags):
-            raise ArgumentError("no VM is selected", remedy="name VMs, or a tag with --tag")
+            args.parser.error("no VM is selected: name VMs, or a tag with --tag")
         if args.names:
             return super().__call__(args)
         client = client_for(args)

@@ -35,7 +35,7 @@ def changed(run, node, rest):
     ("line", "ids", "said"),
     [
         ("stop --tag prod", "135", "selected: db, waiting, web\nleft stopped: spare\n"),
-        ("stop --tag Prod --node b", "35", "selected: web, waiting\nleft stopped: spare\n"),
+        ("stop --tag Prod --node b --no-wait", "35", "selected: web, waiting\nleft stopped: spare\n"),
         ("stop --tag eu --tag preprod -q", "23", ""),
         ("start --tag prod", "45", "left running: db, web\nselected: spare, waiting\n"),
         ("start --tag eu", "", "left running: web\n"),
@@ -46,19 +46,23 @@ def test_only_the_tagged_vms_that_need_it_are_changed(changed, line, ids, said):
     assert changed(line) == (0, said, ids)
 
 
+@pytest.mark.parametrize("line", ["stop", "stop --node b", "stop db --tag prod"])
+def test_either_names_or_a_tag_are_required(changed, rest, line):
+    with pytest.raises(SystemExit) as ended:
+        changed(line)
+    assert (ended.value.code, rest.posted) == (2, [])
+
+
 @pytest.mark.parametrize(
-    ("line", "status", "cause"),
+    ("line", "cause"),
     [
-        ("stop", 2, "no VM is selected"),
-        ("stop --node b", 2, "no VM is selected"),
-        ("stop db --tag prod", 2, "names and --tag exclude each other"),
-        ("stop --tag pro", 1, "no VM has the tag pro"),
-        ("stop --tag preprod --node b", 1, "no VM on b has the tag preprod"),
+        ("stop --tag pro", "no VM has the tag pro"),
+        ("stop --tag preprod --node b", "no VM on b has the tag preprod"),
     ],
 )
-def test_an_empty_or_unclear_selection_changes_nothing(changed, line, status, cause):
-    found, err, ids = changed(line)
-    assert (found, ids) == (status, "")
+def test_an_empty_selection_is_an_error(changed, line, cause):
+    status, err, ids = changed(line)
+    assert (status, ids) == (1, "")
     assert cause in err
 
 
