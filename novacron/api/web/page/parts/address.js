@@ -22,8 +22,10 @@ export const addressWith = (changes) => address(route(), { ...Object.fromEntries
 /** Change parameters in place, so that Back leaves the view instead of undoing each key. */
 export const setParameters = (changes) => history.replaceState(null, "", addressWith(changes));
 
-/** Render a link to the list of `section` with exact `filters`, such as `{ node: "node-a" }`. */
-export function listLink(text, section, filters) {
+/** Return the address of the list of `section` with exact `filters`, such as `{ node: "node-a" }`. */
+export function listAddress(section, filters) {
   const q = Object.entries(filters).map(([key, value]) => term(key, value)).join(" ");
-  return h("a", { href: address(`#/${section}`, { q }) }, text);
+  return address(`#/${section}`, { q });
 }
+
+export const listLink = (text, section, filters) => h("a", { href: listAddress(section, filters) }, text);

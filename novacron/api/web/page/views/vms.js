@@ -3,13 +3,14 @@
 import { get, getOptional, user } from "../parts/api.js";
 import { byNode, clusterHeading, paceFor, silentNodeWarning } from "../parts/cluster.js";
 import { h, redraw } from "../parts/dom.js";
-import { bytes, count, duration, MAX_NAMED, percent, rate, sortByName } from "../parts/format.js";
+import { bytes, duration, MAX_NAMED, sortByName } from "../parts/format.js";
 import { openOnce } from "../parts/forms.js";
 import { shortName } from "../parts/projects.js";
 import { bulkActions } from "../parts/vm-bulk.js";
 import { VmChecks } from "../parts/vm-checks.js";
-import { createVm, powerButton, shownVm, stateBadge } from "../parts/vm-forms.js";
+import { createVm, powerButton, stateBadge } from "../parts/vm-forms.js";
 import { importVm } from "../parts/vm-import.js";
+import { USAGE_COLUMNS, withUsage } from "../parts/vm-usage.js";
 import { Listing } from "../parts/table.js";
 import { isDense } from "../parts/table-controls.js";
 import { actionButton, link, list, note, warning } from "../parts/widgets.js";
@@ -18,27 +19,6 @@ const ACTION_BY_STATE = { stopped: "Start", running: "Stop", paused: "Resume" };
 
 const USAGE_INTERVAL_MS = 15000;
 const DENSE_TAGS = 3;
-
-const sum = (a, b) => (a == null && b == null ? null : a + b);
-
-/** Return a VM with its `usage`. The guest's own memory counts if it reports it. */
-function withUsage(vm, usage) {
-  // A VM that has just stopped is still in the last list of usage.
-  const used = (vm.state === "running" || vm.state === "paused") && usage.get(vm.id);
-  if (!used) return shownVm(vm);
-  return Object.assign(shownVm(vm), {
-    cpu_share: used.cpu_percent && used.cpu_percent / (vm.running_cpus ?? vm.cpus),
-    used_bytes: used.guest_memory_bytes ?? used.memory_bytes,
-    is_host_memory: used.guest_memory_bytes == null,
-    disk_bps: sum(used.read_bps, used.written_bps),
-    traffic_bps: sum(used.received_bps, used.sent_bps),
-  });
-}
-
-const usageColumn = (title, name, cell) => ({ title, minor: true, figures: true, descending: true, value: (vm) => vm[name], cell });
-
-const memoryCell = (vm) =>
-  vm.used_bytes == null ? ["–", note(bytes(vm.running_memory_bytes ?? vm.memory_bytes))] : [bytes(vm.used_bytes), note(`${vm.is_host_memory ? "on the host,\nfor" : "of"} ${bytes(vm.running_memory_bytes ?? vm.memory_bytes)}`)];
 
 // A node that does not respond last reported an uptime which may have ended since.
 const uptime = (vm) => (vm.state === "unknown" ? null : vm.uptime_seconds);
@@ -66,10 +46,7 @@ const columns = (filterLink) => [
   { title: "Tags", minor: true, wraps: true, value: (vm) => vm.tags?.join(" "), cell: (vm) => tagCell(vm, filterLink) },
   { title: "State", wraps: true, value: (vm) => vm.state, cell: (vm) => [stateBadge(vm), note(vm.why), vm.broken?.map(({ text, why }) => note(`Does not hold: ${text}. Why: ${why}`))] },
   { title: "Node", value: (vm) => vm.node, cell: (vm) => filterLink("node", vm.node) },
-  usageColumn("CPU", "cpu_share", (vm) => [percent(vm.cpu_share), note(`${vm.cpu_share == null ? "" : "of "}${count(vm.running_cpus ?? vm.cpus, "vCPU")}`)]),
-  usageColumn("Memory", "used_bytes", memoryCell),
-  usageColumn("Disks", "disk_bps", (vm) => rate(vm.disk_bps)),
-  usageColumn("Network", "traffic_bps", (vm) => rate(vm.traffic_bps)),
+  ...USAGE_COLUMNS,
   { title: "Addresses", minor: true, wraps: true, value: (vm) => vm.addresses.join(" "), cell: addressCell },
   { title: "Uptime", minor: true, value: uptime, cell: (vm) => duration(uptime(vm)) },
   { title: "vCPUs", unlisted: true, value: (vm) => vm.cpus },
