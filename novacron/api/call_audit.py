@@ -19,6 +19,7 @@ from novacron.errors import NovaCronError
 from novacron.http.asgi import AsgiApp, Receive
 from novacron.pacing.timeouts import hang_timeout
 from novacron.security.access.token_policy import MEMBER_PREFIX
+from novacron.tasks.requesters import acting_for
 
 log = logging.getLogger("novacron.api")
 
@@ -38,7 +39,8 @@ class CallAudit:
         await self._record(call, action, "started")
         outcome = "failure"
         try:
-            await app(call.scope, receive, call.send)
+            with acting_for(audit_actor(call), audit_user(call) | self._token_name(call)):
+                await app(call.scope, receive, call.send)
             if call.status is not None and call.status < 400:
                 outcome = "success"
             elif call.status == 403:

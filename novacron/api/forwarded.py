@@ -38,6 +38,7 @@ from novacron.orchestration.nodes.calls import (
 from novacron.pacing.timeouts import hang_timeout
 from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, decide
+from novacron.tasks.requesters import Requester, acting_for, requester_of
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -110,9 +111,10 @@ class ForwardedCalls:
                 work = partial(run_assuming, body.assumed, self._streams.node_id, work, outcome)
             target = _audit_target(operation, request)
             dry_run = operation.is_dry_run(body.request)
-            result: JsonObject = await self._run_audited(
-                operation, caller, target, work, dry_run=dry_run
-            )
+            with acting_for(str(caller), body.caller.requester):
+                result: JsonObject = await self._run_audited(
+                    operation, caller, target, work, dry_run=dry_run
+                )
             if caller.etag:
                 facts["etag"] = caller.etag
             return result
@@ -151,9 +153,8 @@ class ForwardedCalls:
             caller.target, caller.facts = _audit_target(row, request), facts
             request = await self._streams.names(row, caller).resolve(request)
             service = f"operation.{secrets.token_hex(16)}"
-            self._peers.serve_streams(
-                service, partial(self._serve_forwarded_stream, service, row, caller, request)
-            )
+            serve = partial(self._serve_forwarded_stream, service, row, caller, request)
+            self._peers.serve_streams(service, partial(serve, body.caller.requester))
             self._unopened.append(service)
             while len(self._unopened) > MAX_PENDING_STREAMS:
                 self._peers.stop_serving_streams(self._unopened.pop(0))
@@ -167,6 +168,7 @@ class ForwardedCalls:
         row: StreamOperation,
         caller: Caller,
         request: BaseModel,
+        requester: Requester | None,
         stream: trio.abc.HalfCloseableStream,
     ) -> None:
         """Run and audit an authorised stream, such as a console, for a client of another node."""
@@ -177,7 +179,8 @@ class ForwardedCalls:
         work = partial(self._streams.run, row, caller, request, remote)
         problem: JsonObject | None = None
         try:
-            await self._run_audited(row, caller, caller.target, work)
+            with acting_for(str(caller), requester):
+                await self._run_audited(row, caller, caller.target, work)
         except Exception as exc:
             problem = _encode_error(unwrap_group(exc))
         await remote.finish(problem)
@@ -249,9 +252,9 @@ class ForwardedCalls:
 
 
 def _origin(caller: Caller) -> dict[str, str]:
-    """Return the audit details: the forwarding node and, if known, the client's address."""
-    address = caller.principal.address
-    return {"via": caller.via, "client": address} if address else {"via": caller.via}
+    """Return the audit details: the forwarding node and, if known, the client's address and person."""
+    client = {"client": address} if (address := caller.principal.address) else {}
+    return {"via": caller.via, **client, **requester_of(str(caller))}
 
 
 def _audit_target(row: Operation | StreamOperation, request: BaseModel) -> str:

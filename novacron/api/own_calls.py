@@ -1,6 +1,7 @@
 """Runs the operations that the node itself calls for a task, such as a cluster test.
 
-Each takes the way of a client's call: it is authorised, validated, routed and audited.
+Each takes the way of a client's call: it is authorised, validated, routed and audited, under the
+name of the person who has started the task.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from novacron.api.rest.call import PREFIX
 from novacron.errors import NovaCronError
 from novacron.security import AuditLog, Principal
 from novacron.security.access.policy import RULES
+from novacron.tasks.requesters import requester_of
 
 
 async def call_operation(
@@ -44,7 +46,7 @@ async def call_operation(
                 target=caller.target or PREFIX + operation.path.format_map(fields),
                 outcome=outcome,
                 source="node",
-                details=dict(caller.facts),
+                details=requester_of(str(caller)) | caller.facts,
             )
 
     await record("started")

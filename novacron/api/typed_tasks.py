@@ -1,4 +1,4 @@
-"""Adds the typed result and what it has made to each task that leaves for a client.
+"""Adds the typed result, the report and what it has made to each task that leaves for a client.
 
 The node that has the client does it, after the filter of projects. So it also holds for the tasks
 of earlier releases, shows a member no more than ``result`` does, and no result travels twice
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from novacron.tasks.kinds import is_known
 from novacron.tasks.resources import created_by, resource_of
+from novacron.tasks.wording import event_words, words_of
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -51,6 +52,7 @@ def _complete_task(task: Json) -> Json:
     resource = resource_in(task)
     return {
         **task,
+        **words_of(task),
         "resource": resource,
         "created": created_by(kind, resource, result, is_done=is_done),
         # A later release may have kinds for which this one's schema has no member.
@@ -59,6 +61,11 @@ def _complete_task(task: Json) -> Json:
 
 
 def _complete_event(event: Json) -> Json:
-    if event["kind"] != "task" or "resource" in event:
+    if event["kind"] != "task" or event.keys() >= {"resource", "task"}:
         return event
-    return {**event, "resource": resource_of(event["data"].get("task", ""), event["name"], {})}
+    kind, state, subject = event["data"].get("task", ""), event["data"].get("state"), event["name"]
+    return {
+        "resource": resource_of(kind, subject, {}),
+        "task": event_words(kind, subject, event.get("node", ""), state, None),
+        **event,
+    }

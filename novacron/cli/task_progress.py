@@ -23,10 +23,11 @@ from novacron.cli.output.progress import format_seconds, format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.output.result import is_silent, print_note, print_result, prints_json
 from novacron.cli.output.tables import cell
+from novacron.cli.task_reports import worded
 from novacron.cli.times import format_time
 from novacron.errors import ApiError, UnavailableError
-from novacron.parsing.project_names import short_name
 from novacron.system import exits
+from novacron.tasks.trash_notes import describe_trashed, describe_undo
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -36,15 +37,6 @@ StartTask = Callable[[NodeClient], "responses.TaskStarted"]
 EXIT_FAILED = 1
 ENDED = frozenset({"done", "failed", "cancelled"})
 SHORT_ID_LENGTH = 8
-_FAILURE_FIELDS = {
-    "node.undrain": "stayed",
-    "cluster.rebalance": "failed",
-    "cluster.shutdown": "failed",
-    "cluster.test": "failed",
-    "source.import": "failed",
-    "vm.grow": "failed",
-    **dict.fromkeys(("site.test", "site.switch", "site.promote"), "failed"),
-}
 
 QUIET_SECONDS = 0.4  # The delay before a progress bar appears; most tasks finish sooner.
 LONG_POLL_SECONDS = 5.0
@@ -91,7 +83,7 @@ class TaskRunner:
             except (NodeUnreachableError, NodeNotRunningError) as error:
                 id = task["id"][:SHORT_ID_LENGTH]
                 raise OutcomeUnknownError(
-                    f"lost track of {task_title(task)}, which may still be running",
+                    f"lost track of task {id} ({task_title(task)}), which may still be running",
                     why=f"{error.what}: {error.why}",
                     remedy=f"when the node is reachable again, run `novacron task watch {id}`",
                 ) from error
@@ -176,13 +168,13 @@ class TaskRunner:
 
 def succeeded(task: responses.Task) -> bool:
     """Return whether *task* finished with no failed parts."""
-    return task["state"] == "done" and not _failed_migrations(task)
+    return task["state"] == "done" and not failed_parts(task)
 
 
-def _failed_migrations(task: responses.Task) -> list[str]:
-    """Return the failed parts of an undrain, rebalance or cluster shutdown, which still counts as done."""
-    member = _FAILURE_FIELDS.get(task["kind"])
-    return list((task.get("result") or {}).get(member, ())) if member else []
+def failed_parts(task: responses.Task) -> list[str]:
+    """Return what has failed in a task that counts as done, such as a VM of a drain."""
+    report = worded(task)["report"]
+    return report["failures"] if report else []
 
 
 def with_notes(line: str, task: responses.Task) -> str:
@@ -193,26 +185,12 @@ def with_notes(line: str, task: responses.Task) -> str:
         lines.append(f"detached disks: {cell(', '.join(removed))}")
     lines += [
         f"in the trash until {format_time(entry['expires_at'])}: "
-        f"{_describe_trashed(entry)}; {describe_undo(entry)}"
+        + cell(f"{describe_trashed(entry)}; {describe_undo(entry)}")
         for entry in result.get("trash", ())
     ]
     if warning := result.get("warning"):
         lines.append(cell(warning))
     return "\n".join(lines)
-
-
-def describe_undo(entry: responses.TrashSummary) -> str:
-    """Name the command that takes *entry* out of the trash. A deleted VM gets its name back."""
-    name = entry.get("vm") if entry.get("reason") == "delete" else None
-    option = f" --name {cell(short_name(name))}" if name else ""
-    return f"undo with `novacron trash restore {entry['id'][:SHORT_ID_LENGTH]}{option}`"
-
-
-def _describe_trashed(entry: responses.TrashEntry) -> str:
-    if entry.get("kind") == "firmware":
-        return "the earlier firmware"
-    content = cell(", ".join(entry["disks"]) or "UEFI variables or TPM state")
-    return f"{content} from before the {entry['reason']}"
 
 
 def start_hint(name: str, task: responses.Task) -> str:
@@ -223,7 +201,12 @@ def start_hint(name: str, task: responses.Task) -> str:
 
 
 def format_progress(task: responses.Task) -> str:
-    """Format a task's progress: ``vm.create web: copying, 120 MiB of 2.0 GiB, 22 s left``."""
+    """Format a task's progress: ``Creating web: copying, 120 MiB of 2.0 GiB, 22 s left``."""
+    return f"{task_title(task)}: {format_step(task)}"
+
+
+def format_step(task: responses.Task) -> str:
+    """Format what an active task is doing, and how far it is."""
     progress = task["progress"]
     done, total, unit = progress["done"], progress["total"], progress["unit"]
     parts = [progress["text"] or task["state"]]
@@ -236,12 +219,11 @@ def format_progress(task: responses.Task) -> str:
         parts.append(f"{format_size(progress['per_second'])}/s")
     if (left := progress.get("seconds_left")) is not None and done < total:
         parts.append(f"{format_seconds(left)} left")
-    return f"{task_title(task)}: {', '.join(parts)}"
+    return ", ".join(parts)
 
 
 def task_title(task: responses.Task) -> str:
-    """Return a task's kind and subject, such as ``vm.create web``."""
-    return cell(f"{task['kind']} {task['subject']}".strip())
+    return cell(worded(task)["title"])
 
 
 def task_still_running_hint(task: responses.Task) -> str:
@@ -252,7 +234,7 @@ def task_still_running_hint(task: responses.Task) -> str:
 
 def task_error(task: responses.Task) -> TaskFailedError:
     """Return the error that explains why *task* did not succeed."""
-    if undone := _failed_migrations(task):
+    if undone := failed_parts(task):
         if (task.get("result") or {}).get("dry_run"):
             return TaskFailedError(
                 f"the dry run shows that `novacron {task['kind'].replace('.', ' ')}` would fail",

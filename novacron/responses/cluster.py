@@ -42,8 +42,6 @@ class ClusterVms(TypedDict):
 class DistantTask(Task):
     """A task of another node."""
 
-    node: Annotated[str, "Name of the node that runs the task."]
-
 
 class ClusterTasks(TypedDict):
     """The tasks of a cluster."""

@@ -19,6 +19,8 @@ ResourceKind = Literal[
     "trash_entry",
     "model",
 ]
+TaskOutcome = Literal["waiting", "running", "done", "done with warnings", "failed", "cancelled"]
+ReportStatus = Literal["ok", "left out", "warning", "failed"]
 
 
 class TaskResource(TypedDict):
@@ -53,6 +55,53 @@ class TaskError(TypedDict):
     missing: NotRequired[Annotated[str, "In a not-found error, the kind of thing that is missing."]]
 
 
+class TaskStep(TypedDict):
+    """A step that a task has begun."""
+
+    text: str
+    started_at: float
+    finished_at: Annotated[float | None, "Null while it lasts, or if the node has stopped in it."]
+    omitted_before: Annotated[int, "How many steps before this one were dropped, to keep 40."]
+
+
+class ReportItem(TypedDict):
+    """A line of a report: one check, VM or trash entry."""
+
+    status: ReportStatus
+    name: str
+    state: Annotated[str, "What has become of it, in a word or two; empty if `status` says all."]
+    text: str
+    remedy: str
+    vm_id: Annotated[str | None, "The id of the VM that it has made here, for a link."]
+    time_label: Annotated[str, "The words that precede `time`, such as `copy as of`."]
+    time: float | None
+
+
+class ReportRemark(TypedDict):
+    """A list at the end of a report, such as what a test has not proved."""
+
+    title: str
+    lines: list[str]
+
+
+class TaskReport(TypedDict):
+    """A task's result for people. Its words may change; programs read `typed_result`."""
+
+    summary: Annotated[str, "The result in a sentence or two; empty if the title says all."]
+    failures: Annotated[list[str], "The parts that have failed although the task is done."]
+    warnings: list[str]
+    items: list[ReportItem]
+    remarks: list[ReportRemark]
+
+
+class TaskWords(TypedDict):
+    """These members of the task that an event is about."""
+
+    title: str
+    outcome: Annotated[TaskOutcome | None, "Null if a node of an earlier release has finished it."]
+    routine: bool
+
+
 class Task(TypedDict):
     """An asynchronous operation that continues after the request has returned."""
 
@@ -74,6 +123,15 @@ class Task(TypedDict):
     created: NotRequired[list[TaskResource]]
     """What the task has made. A task that is not done has made at most trash entries."""
     typed_result: NotRequired[Annotated[TypedResult | None, "Null unless the task is done."]]
+    node: Annotated[str, "Name of the node that runs the task."]
+    title: Annotated[str, "What the task does, for people: `Creating web`."]
+    started_by: Annotated[str, "The person, token, schedule or node behind `caller`, for people."]
+    steps: Annotated[list[TaskStep], "Oldest first. Earlier releases have recorded none."]
+    routine: NotRequired[Annotated[bool, "Whether it recurs with each backup or copy round."]]
+    outcome: NotRequired[TaskOutcome | None]
+    """Like `state`, but a task that is done has `failed` if a part of it has, or may have warnings."""
+    report: NotRequired[TaskReport | None]
+    """Null unless the task is done, or has moved something to the trash."""
 
 
 class TaskStarted(Planned):
@@ -100,6 +158,7 @@ class EventView(TypedDict):
     name: str
     data: Annotated[Object, "New state of the VM, image, task or node."]
     resource: NotRequired[Annotated[TaskResource | None, "In a task's event, its `resource`."]]
+    task: NotRequired[Annotated[TaskWords | None, "In a task's event, its words for people."]]
 
 
 class EventList(TypedDict):

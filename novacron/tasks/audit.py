@@ -14,6 +14,7 @@ import trio
 from novacron.database.host_records import HostRecords, Remove
 from novacron.files.documents import format_time
 from novacron.files.stored import Stored
+from novacron.tasks.requesters import Requester
 from novacron.tasks.stored_records import load_records
 from novacron.tasks.table import END_NOTICE_KIND
 
@@ -34,6 +35,7 @@ class _Notice(Stored):
     state: str
     finished_at: float
     error: dict[str, str] | None
+    requester: Requester | None = None
 
 
 async def audit_ends(records: HostRecords, audit: AuditLog) -> None:
@@ -56,6 +58,7 @@ def _details(notice: _Notice) -> dict[str, Any]:
         "name": notice.subject,
         "state": notice.state,
         "finished": format_time(notice.finished_at),
+        **(notice.requester or {}),
     }
     if error := notice.error:
         why = ": ".join(filter(None, (error.get("what"), error.get("why"))))

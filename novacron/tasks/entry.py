@@ -9,6 +9,7 @@ import trio
 from novacron.pacing import clock
 from novacron.tasks.progress import Progress, SpeedEstimator
 from novacron.tasks.record import Task
+from novacron.tasks.steps import Steps
 from novacron.tasks.trace import TaskTrace
 
 if TYPE_CHECKING:
@@ -21,24 +22,30 @@ class TaskEntry:
         "cancel_requested",
         "changed",
         "is_cut_off",
+        "node",
         "pace",
         "progress",
         "published_at",
+        "published_state",
         "retrying_rollback",
         "rollback_lock",
         "scope",
+        "steps",
         "task",
         "trace",
         "version",
     )
 
-    def __init__(self, task: Task) -> None:
+    def __init__(self, task: Task, node: str = "") -> None:
         self.task = task
+        self.node = node
+        self.steps: Steps = task.steps
         self.trace = TaskTrace(task)
         self.version = 1
         self.progress = Progress()
         self.pace = SpeedEstimator()
         self.published_at = 0.0
+        self.published_state = ""
         self.changed = trio.Event()
         self.scope: trio.CancelScope | None = None
         self.cancel_requested = False
@@ -55,12 +62,12 @@ class TaskEntry:
         self.changed = trio.Event()
 
     @classmethod
-    def restored(cls, task: Task) -> TaskEntry:
+    def restored(cls, task: Task, node: str = "") -> TaskEntry:
         """Load a stored task; its age in milliseconds exceeds any version that clients saw."""
-        entry = cls(task)
+        entry = cls(task, node)
         entry.version += max(0, int((clock.wall() - task.created_at) * 1000))
         return entry
 
     def view(self) -> responses.Task:
         """Return the task as JSON, with its version and progress."""
-        return self.task.view(self.version, self.progress)
+        return self.task.view(self.version, self.progress, self.node, self.steps)

@@ -12,6 +12,7 @@ import trio
 from novacron.pacing import clock
 from novacron.record import Record
 from novacron.tasks.resources import for_event
+from novacron.tasks.wording import event_words
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -31,6 +32,9 @@ class Event(Record):
     name: str
     data: dict[str, Any]
     resource: responses.TaskResource | None = None  # of a task
+    words: responses.TaskWords | None = None  # of a task
+    is_repeat: bool = False
+    """Whether a task has only progressed, which is no news to a reader who does not follow it."""
 
     def view(self) -> responses.EventView:
         shown: responses.EventView = {
@@ -43,6 +47,8 @@ class Event(Record):
         }
         if self.kind == "task":
             shown["resource"] = self.resource
+        if self.words:
+            shown["task"] = self.words
         return shown
 
 
@@ -61,13 +67,17 @@ class Events:
 
     def publish(self, kind: responses.EventKind, subject: str, name: str, **data: Any) -> None:
         """Append an event about a VM, image or node to the feed, and wake its readers."""
-        self._append(Event(self._next, clock.wall(), kind, subject, name, data, None))
+        self._append(Event(self._next, clock.wall(), kind, subject, name, data))
 
-    def publish_task(self, task: Task) -> None:
-        """Append an event with the present state of *task*."""
+    def publish_task(self, task: Task, node: str = "", *, is_repeat: bool = False) -> None:
+        """Append an event with the present state of *task*, which runs on *node*."""
         data = {"task": task.kind, "state": task.state}
         resource = for_event(task.resource(), task.subject)
-        self._append(Event(self._next, clock.wall(), "task", task.id, task.subject, data, resource))
+        words = event_words(task.kind, task.subject, node, task.state, task.result)
+        number, now = self._next, clock.wall()
+        self._append(
+            Event(number, now, "task", task.id, task.subject, data, resource, words, is_repeat)
+        )
 
     def _append(self, event: Event) -> None:
         self._buffer.append(event)
@@ -117,14 +127,24 @@ class Events:
         return {event.subject for event in self.since(position, kind, None)}
 
     def since(
-        self, position: int, kind: str | None, name: str | None, shows: Shows = None
+        self,
+        position: int,
+        kind: str | None,
+        name: str | None,
+        shows: Shows = None,
+        *,
+        with_repeats: bool = False,
     ) -> list[Event]:
-        """Return the events after *position*, filtered by comma-separated kinds and name or id."""
+        """Return the events after *position*, filtered by comma-separated kinds and name or id.
+
+        A task has one event for each state, unless *name* is its id or *with_repeats* is set.
+        """
         newest = islice(reversed(self._buffer), max(0, self._next - 1 - position))
         return [
             event
             for event in newest
             if (kind is None or event.kind in kind.split(","))
             and (name is None or name.lower() in (event.name.lower(), event.subject))
+            and (with_repeats or not event.is_repeat or (name or "").lower() == event.subject)
             and (shows is None or shows(event.kind, event.name, event.data, event.time))
         ][::-1]

@@ -20,7 +20,7 @@ def error_to_dict(exc: NovaCronError) -> dict[str, str]:
 
 def deadline_error(task: Task) -> dict[str, str]:
     return {
-        "what": f"{task.kind} of {task.subject} timed out",
+        "what": f"{task.title} timed out",
         "why": f"the deadline of {task.deadline or 0:g} s was exceeded",
         "remedy": "",
         "code": "task.deadline",
@@ -32,7 +32,7 @@ def cut_off_error(task: Task) -> dict[str, str]:
     if task.lasting_effect is None:
         why += "; the rollback is pending" if task.undo else "; open steps were rolled back"
         remedy = "run the operation again, unless it had already taken effect"
-    what = f"{task.kind} of {task.subject} was interrupted"
+    what = f"{task.title} was interrupted"
     return {"what": what, "why": why, "remedy": remedy, "code": CUT_OFF}
 
 
@@ -56,7 +56,7 @@ def describe_failure(task: Task, exc: Exception) -> tuple[dict[str, str], bool]:
         return error_to_dict(cause), cause.retryable and task.attempts < task.most_attempts
     log.error("task %s (%s) failed unexpectedly", task.id, task.kind, exc_info=exc)
     return {
-        "what": f"{task.kind} of {task.subject} failed unexpectedly",
+        "what": f"{task.title} failed unexpectedly",
         "why": type(cause).__name__,
         "remedy": "see the node's log",
         "code": "task.unexpected",

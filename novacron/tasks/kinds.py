@@ -23,6 +23,8 @@ _STRICTEST: Final = Holding(
     despite_rollback=False,
 )
 _UNKNOWN: Final = Traits(
+    title="",
+    report="plain",
     resource=None,
     visible_to="project except default",
     takes_slot=True,

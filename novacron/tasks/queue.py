@@ -26,6 +26,7 @@ from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
 from novacron.tasks.progress import Progress, Speed
 from novacron.tasks.record import ENDED, LastingEffect, Task, TaskArguments, Undo, UndoStep
+from novacron.tasks.requesters import acting_for, requester_of
 from novacron.tasks.rollback import Rollbacks, Trashed, pending_rollback_error
 from novacron.tasks.table import TaskTable
 
@@ -147,8 +148,9 @@ class Tasks(TaskTable):
         settings: OrchestrationSettings,
         missing_handlers: Callable[[], str] = str,
         node_name: Callable[[], str] = str,  # for the errors of tasks; empty if standalone
+        own_name: Callable[[], str] = str,
     ) -> None:
-        super().__init__(records, events, settings, node_name)
+        super().__init__(records, events, settings, node_name, own_name)
         self._missing_handlers = missing_handlers
         self._handlers: dict[str, Handler] = {}
         self._classes: dict[str, type[TaskArguments]] = {}
@@ -220,6 +222,7 @@ class Tasks(TaskTable):
             arguments=arguments.model_dump(mode="json"),
             holds=tuple(holds),
             caller=caller,
+            requester=requester_of(caller),
             most_attempts=attempts,
             resumes=resumes,
             overtakes=overtakes,
@@ -253,6 +256,7 @@ class Tasks(TaskTable):
         self._nursery = nursery
         self._started.set()
         nursery.start_soon(self._retry_rollbacks)
+        nursery.start_soon(self._keep_storing_steps)
         self._start_waiting_tasks()
 
     def close(self) -> None:
@@ -342,7 +346,8 @@ class Tasks(TaskTable):
         is_saved = True
         try:
             while entry.task.state not in ENDED and self._nursery is not None:
-                await self._run_one_attempt(entry)
+                with acting_for(entry.task.caller, entry.task.requester):
+                    await self._run_one_attempt(entry)
         except DatabaseError as exc:
             is_saved = False
             # The records cannot be written: the node rolls the task back at its next start.

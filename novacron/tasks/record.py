@@ -12,7 +12,10 @@ from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
 from novacron.pacing import clock
 from novacron.tasks.kinds import declare, holding_of, traits_of
 from novacron.tasks.progress import Progress
+from novacron.tasks.requesters import Requester, describe_requester
 from novacron.tasks.resources import resource_of_task
+from novacron.tasks.steps import Steps
+from novacron.tasks.titles import title_of
 from novacron.tasks.traits import Holding, Traits
 
 if TYPE_CHECKING:
@@ -97,6 +100,8 @@ class Task(Stored):
     holds: tuple[str, ...] = ()
     """Ids of the VMs and images to which the task has exclusive access."""
     caller: str = ""
+    requester: Annotated[Requester, OMITTED_IF_EMPTY] = Field(default_factory=dict)
+    """The person behind the caller."""
     state: TaskState = "waiting"
     created_at: float = Field(default_factory=clock.wall)
     started_at: float | None = None
@@ -117,6 +122,13 @@ class Task(Stored):
     """Why the last undo step failed; it is retried before the next task on the same resources."""
     error: dict[str, str] | None = None
     result: dict[str, Any] = Field(default_factory=dict)
+    steps: Annotated[Steps, OMITTED_IF_EMPTY] = ()
+    """Stored here once the task has ended; until then its entry has them."""
+
+    @property
+    def title(self) -> str:
+        """What the task does, to begin a message."""
+        return title_of(self.kind, self.subject)
 
     @property
     def traits(self) -> Traits:
@@ -138,7 +150,9 @@ class Task(Stored):
             self.id, self.kind, self.subject, self.arguments, self.holds, self.result
         )
 
-    def view(self, version: int = 0, progress: Progress = NO_PROGRESS) -> responses.Task:
+    def view(
+        self, version: int = 0, progress: Progress = NO_PROGRESS, node: str = "", steps: Steps = ()
+    ) -> responses.Task:
         """Return the task as the API shows it; :mod:`novacron.api.typed_tasks` adds the rest."""
         return {
             "id": self.id,
@@ -162,6 +176,10 @@ class Task(Stored):
             "error": cast("responses.TaskError | None", self.error),  # as stored
             "result": self.result,
             "resource": self.resource(),
+            "node": node,
+            "title": title_of(self.kind, self.subject, node),
+            "started_by": describe_requester(self.caller, self.requester),
+            "steps": [step.view() for step in self.steps or steps],
         }
 
 
@@ -174,7 +192,7 @@ def check_done(task: Task) -> None:
         kind = next(kinds, VmError if code == "task.unexpected" else VmConflictError)
         # A class with its own constructor, such as QEMU's refusal, needs more than a record has.
         raise (VmError if "__init__" in vars(kind) else kind)(
-            error.get("what") or f"{task.kind} of {task.subject} was {task.state}",
+            error.get("what") or f"{task.title} was {task.state}",
             why=error.get("why", ""),
             remedy=error.get("remedy", ""),
             missing=error.get("missing"),

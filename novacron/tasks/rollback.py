@@ -141,12 +141,12 @@ def describe_pending(task: Task) -> str:
 def pending_rollback_error(pending: Task, task: Task) -> VmConflictError:
     """Return the error for a task that is blocked by an earlier task's failed rollback."""
     return VmConflictError(
-        f"cannot run {task.kind} of {task.subject} now",
+        f"{task.title} cannot begin now",
         why=describe_pending(pending),
         remedy=f"fix the cause, and the rollback completes automatically; or abandon it: novacron task cancel {pending.id[:8]}",
     )
 
 
 def _task_label(task: Task) -> str:
-    """Return a task's short id, kind and subject, for log and error messages."""
-    return f"task {task.id[:8]} ({task.kind} of {task.subject})"
+    """Return a task's short id and title, for log and error messages."""
+    return f"task {task.id[:8]} ({task.title})"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -12,6 +13,7 @@ import trio
 
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords, Put, Remove
+from novacron.errors import DatabaseError
 from novacron.pacing import clock
 from novacron.tasks import failures
 from novacron.tasks.entry import TaskEntry
@@ -20,6 +22,7 @@ from novacron.tasks.progress import Progress
 from novacron.tasks.record import ENDED, Task, without_passwords
 from novacron.tasks.references import find, matching_ids
 from novacron.tasks.rollback import with_trashed
+from novacron.tasks.steps import RunningSteps, with_step
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 
 if TYPE_CHECKING:
@@ -28,6 +31,9 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.tasks")
 
 PROGRESS_INTERVAL_SECONDS = 0.2
+STEPS_INTERVAL_SECONDS = 10.0
+STEPS_KIND = "task_steps"
+"""The one record with the steps of running tasks. In their own records, a late write could undo an end."""
 END_NOTICE_KIND = "task_end"
 """The records of ends that :mod:`novacron.tasks.audit` has yet to write to the audit log."""
 
@@ -41,11 +47,14 @@ class TaskTable:
         events: Events,
         settings: OrchestrationSettings,
         node_name: Callable[[], str],
+        own_name: Callable[[], str],
     ) -> None:
         self._records = records
         self.events = events
         self._settings = settings
         self._node_name = node_name
+        self._own_name = own_name
+        self._steps_changed = trio.Event()
         self._entries: dict[str, TaskEntry] = {}
         self._unfinished: dict[str, TaskEntry] = {}  # waiting, running or to roll back; by age
         self.unreadable: Sequence[UnreadableRecord] = ()
@@ -54,8 +63,11 @@ class TaskTable:
     async def open(self) -> None:
         """Load the stored tasks. The queue rolls back those that were interrupted."""
         tasks, self.unreadable = await load_records(self._records, "task", Task, "task")
+        running, _ = await load_records(self._records, STEPS_KIND, RunningSteps, "task")
         for task in sorted(tasks, key=lambda task: task.created_at):
-            entry = self._entries[task.id] = TaskEntry.restored(task)
+            entry = self._entries[task.id] = TaskEntry.restored(task, self._own_name())
+            if running and task.state not in ENDED:
+                entry.steps = running[0].tasks.get(task.id, ())
             if task.state not in ENDED or task.undo:
                 self._unfinished[task.id] = entry
 
@@ -158,7 +170,7 @@ class TaskTable:
         return Put("task", task.id, None, task.model_dump_json())
 
     async def _add_task(self, task: Task) -> None:
-        entry = TaskEntry(task)
+        entry = TaskEntry(task, self._own_name())
         await trio.lowlevel.checkpoint_if_cancelled()
         # A task that is stored but unknown here would run unexpectedly after the next restart.
         with trio.CancelScope(shield=True):
@@ -214,6 +226,8 @@ class TaskTable:
             "arguments": without_passwords(entry.task.arguments),
             "error": {"node": node} | error if error and (node := self._node_name()) else error,
             "result": with_trashed(result or {}, entry.task.result.get("trash")),
+            # Nobody knows when an interrupted step has ended.
+            "steps": entry.steps if is_cut_off else with_step(entry.steps, "", clock.wall()),
         }
         if state == "done":
             ended["undo"] = ()
@@ -244,16 +258,40 @@ class TaskTable:
         """Update a background task's progress and publish it as a rate-limited event."""
         entry.progress = progress
         entry.trace.step(progress.text)
+        if entry.task.state == "running":
+            steps = with_step(entry.steps, progress.text, clock.wall())
+            if steps is not entry.steps:
+                entry.steps = steps
+                self._steps_changed.set()
         now = trio.current_time()
         if now - entry.published_at >= PROGRESS_INTERVAL_SECONDS or progress.done == progress.total:
             entry.published_at = now
             self._publish_task_event(entry)
 
+    async def _keep_storing_steps(self) -> None:
+        """Store new steps a little later, so that most tasks end without a write for them."""
+        while True:
+            await self._steps_changed.wait()
+            await trio.sleep(STEPS_INTERVAL_SECONDS)
+            self._steps_changed = trio.Event()
+            steps = {
+                id: entry.steps
+                for id, entry in self._unfinished.items()
+                if entry.steps and entry.task.state not in ENDED
+            }
+            if steps:
+                body = RunningSteps(tasks=steps).model_dump_json()
+                with contextlib.suppress(DatabaseError):  # The task's own next write reports it.
+                    await self._records.apply(Put(STEPS_KIND, "running", None, body))
+
     def _publish_task_event(self, entry: TaskEntry) -> None:
         entry.version += 1
         entry.wake_waiters()
-        task = entry.task
-        self.events.publish_task(task)
+        is_repeat, entry.published_state = (
+            entry.published_state == entry.task.state,
+            entry.task.state,
+        )
+        self.events.publish_task(entry.task, entry.node, is_repeat=is_repeat)
 
 
 def _was_requested(task: Task) -> bool:
@@ -262,6 +300,7 @@ def _was_requested(task: Task) -> bool:
 
 
 def _end_notice(task: Task, *, is_cut_off: bool) -> Put:
-    fields = task.model_dump(include={"id", "kind", "subject", "caller", "finished_at", "error"})
+    names = {"id", "kind", "subject", "caller", "requester", "finished_at", "error"}
+    fields = task.model_dump(include=names)
     fields["state"] = "interrupted" if is_cut_off else task.state
     return Put(END_NOTICE_KIND, task.id, None, json.dumps(fields))

@@ -16,6 +16,19 @@ if TYPE_CHECKING:
 DERIVED_ID: Final = "(derived)"
 """As :attr:`Resource.id_at`: the id of the new VM follows from the id of the task."""
 
+ReportForm = Literal[
+    "plain",
+    "cluster test",
+    "drain",
+    "undrain",
+    "rebalance",
+    "shutdown",
+    "import",
+    "restore all",
+    "site test",
+    "site recovery",
+]
+
 
 class Resource(Record):
     """What a task makes or works on, as the API reports it."""
@@ -126,6 +139,13 @@ class Holding(Record):
 class Traits(Record):
     """Everything that other modules need to know about one kind of task."""
 
+    title: str
+    """What the task does, in an operator's words: ``"Creating {}"``. "is done" or "failed" may follow.
+
+    ``{}`` is the task's subject or, if it has none, its node.
+    """
+    report: ReportForm
+    """How :mod:`novacron.tasks.reports` words the result. ``plain`` suits a task about one thing."""
     resource: Resource | None
     """None for a task about a node, a site or the cluster."""
     visible_to: Literal["project", "project except default", "no member"]

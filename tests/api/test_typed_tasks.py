@@ -52,7 +52,8 @@ async def test_the_tasks_of_a_node_that_states_no_resource_are_typed(
     for record in (Task, Event):
 
         def as_released(*arguments: Any, view: Any = record.view) -> Any:
-            return {key: one for key, one in view(*arguments).items() if key != "resource"}
+            later = ("resource", "node", "title", "started_by", "steps", "task")
+            return {key: one for key, one in view(*arguments).items() if key not in later}
 
         monkeypatch.setattr(record, "view", as_released)
     async with pair.a.client() as client:
@@ -64,9 +65,11 @@ async def test_the_tasks_of_a_node_that_states_no_resource_are_typed(
     assert task["typed_result"]["vm_create"]["vm"]["id"] == id
     listed = await pair.a.get(f"/cluster/tasks?resource={id}")
     response_models.ClusterTasks.model_validate(listed)
-    assert listed["elsewhere"] == [task | {"node": "b"}]
+    assert listed["elsewhere"] == [task]
+    assert (task["title"], task["node"], task["steps"]) == ("Creating web", "b", [])
     events = (await pair.a.get("/cluster/events?kind=task"))["events"]
     assert {event["resource"]["name"] for event in events} == {"web"}
+    assert events[-1]["task"] == {"title": "Creating web", "outcome": None, "routine": False}
 
 
 async def test_grpc_has_typed_results_and_a_member_sees_no_process_in_them(node: Node) -> None:
@@ -92,3 +95,21 @@ def test_a_result_of_another_shape_costs_grpc_only_its_typed_result(odd: dict[st
     first, second = decode(message, encode(message, with_typed_tasks({"tasks": tasks})))["tasks"]
     assert (first["result"], first.get("typed_result")) == (odd, None)
     assert second["typed_result"] == {"vm_migrate": {"id": "1", "warning": "a?"}}
+
+
+async def test_a_forwarded_task_names_its_person_and_node_in_every_interface(pair: Pair) -> None:
+    async with pair.a.client() as client:
+        body, olga = SMALL_VM | {"name": "web"}, {"Novacron-User": "root (sudo by olga)"}
+        task = await done(pair.a, await client.post("/nodes/b/vms", json=body, headers=olga))
+    assert (task["title"], task["node"], task["outcome"]) == ("Creating web", "b", "done")
+    assert task["started_by"].startswith('root (sudo by olga) with token "')
+    assert task["steps"]
+    assert (await pair.b.get("/tasks"))["tasks"] == [task]
+    async with connected(pair.a) as grpc:
+        message = await grpc.call("TaskRead", task=task["id"])
+    assert (message.title, message.started_by) == (task["title"], task["started_by"])
+    assert [step.text for step in message.steps] == [step["text"] for step in task["steps"]]
+    records = (await pair.b.get("/audit?search=vm.create"))["records"]
+    assert {one["details"]["user"] for one in records} == {"root (sudo by olga)"}
+    events = (await pair.a.get("/cluster/events?kind=task"))["events"]
+    assert [one["task"]["outcome"] for one in events] == ["waiting", "running", "done"]

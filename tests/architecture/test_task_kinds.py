@@ -24,7 +24,6 @@ CLIENTS = {
     "novacron/cli/declarative/cluster.py": 1,
     "novacron/cli/losses.py": 1,
     "novacron/cli/sites/recovery.py": 1,
-    "novacron/cli/task_progress.py": 1,
     "novacron/cli/vm/migrate.py": 1,
 }
 """How often these commands name a kind. Like any client of the API, they read its results by kind."""

@@ -5,7 +5,8 @@ import subprocess
 
 import pytest
 
-from novacron.cli.cluster.self_test import format_result
+from novacron.cli.task_reports import format_report
+from novacron.tasks.reports.cluster_test import report_checks
 from tests.orchestration.checks.selftest.leftovers import checks_of, contents
 from tests.orchestration.checks.selftest.test_one_node import node as node
 from tests.orchestration.storage.lvm.nodes import lun_with_hosts
@@ -25,7 +26,7 @@ def scratch_files(node):
 def test_every_load_gets_a_ratio_and_every_gap_a_setting(node):
     before = contents(node.ask)
     task = node.json("cluster", "test", "--speed")
-    print(*format_result(task["result"], None), sep="\n")
+    print(*format_report(report_checks(task["result"]), None), sep="\n")
     checks = {one["check"]: one for one in task["result"]["checks"]}
     ratios = {
         name: len([key for key in one["figures"] if key.endswith("ratio")])
@@ -58,7 +59,7 @@ def test_lvm_gets_a_ratio_and_ceph_says_why_it_has_none(node, ceph, tmp_path):
 
         before = free_in_san(), ceph.images()
         result = node.json("cluster", "test", "--speed")["result"]
-        print(*format_result(result, None), sep="\n")
+        print(*format_report(report_checks(result), None), sep="\n")
         checks = {(one["check"], one["subject"]): one for one in result["checks"]}
         for name in ("random-io", "sequential-io"):
             assert {"read_ratio", "write_ratio"} <= checks[name, "san"]["figures"].keys()

@@ -6,7 +6,8 @@ import json
 from collections import Counter
 from typing import Any
 
-from novacron.cli.cluster.self_test import format_result
+from novacron.cli.task_reports import format_report
+from novacron.tasks.reports.cluster_test import report_checks
 from tests.host import builds
 from tests.host.hosts import DATA, Host, Shell
 
@@ -26,7 +27,7 @@ def run(host: Shell, options: str = "") -> dict[str, Any]:
         print(host.run("tail -n 1 test.log"))
     result = json.loads(host.run("cat test.json") or "{}").get("result")
     assert result, host.run("cat test.log")
-    print(*format_result(result, None), sep="\n")
+    print(*format_report(report_checks(result), None), sep="\n")
     assert result["failed"] == [], host.run("sudo journalctl --lines 60 --output cat")
     assert host.run("cat test.status") == "0", host.run("cat test.log")
     return result

@@ -308,7 +308,7 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     choose_node(browser, one)
 
     visit(browser, "Tasks")
-    browser.wait_for_text("vm.migrate web done Downtime: ")
+    browser.wait_for_text("Migrating web done Downtime: ")
     look(browser, "tasks")
     visit(browser, "Overview")
     browser.wait_for_text(f"% of {capacity['cpus']} CPU", ".grid")

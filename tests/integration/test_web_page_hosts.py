@@ -382,7 +382,7 @@ def test_a_host_is_maintained_lost_and_removed_and_the_rest_shut_down(
     done(page, "Undrain node-c")
     assert [vm["name"] for vm in c.ask("vms")["vms"]] == ["web"]
     visit(page, "Tasks")
-    page.click("node.undrain")
+    page.click("Undraining node-c")
     page.wait_for_text("Migrated back 1 VM: web.")
 
     c.kill()

@@ -98,8 +98,8 @@ def test_a_rebalancing_and_a_drain_migrate_vms(cluster: Trio, page: Browser) -> 
     [other] = [node for node in (a, b) if node.ask("vms")["vms"]]
     [moved] = other.ask("vms")["vms"]
     visit(page, "Tasks")
-    page.click("cluster.rebalance")
-    page.wait_for_text(f"{moved['name']} node-c", "main tbody")
+    page.click("Rebalancing the cluster")
+    page.wait_for_text(f"{moved['name']} migrated from node-c", "main tbody")
 
     go(page, f"/overview/{other.data.name}")
     page.wait_for_text(other.data.name, "h1")

@@ -320,7 +320,7 @@ def try_a_copy(browser: Browser, dr: LocalNode) -> None:
     dismiss(browser, "1 VM failed")
     look(browser, "site-report")
     visit(browser, "Tasks")
-    browser.wait_for_text("site.test Tests copies copies of main failed 1 VM failed")
+    browser.wait_for_text("Testing copies of main failed 1 VM failed")
 
 
 def switch(browser: Browser, main: LocalNode, dr: LocalNode) -> None:

@@ -11,6 +11,7 @@ import pytest
 
 from bench.api.page import show_fake_vms
 from bench.browser import Browser
+from novacron.api.typed_tasks import with_typed_tasks
 from tests.integration.layout import cut_off
 from tests.integration.test_web_page import browser as browser
 from tests.integration.test_web_page import done, log_in, visit
@@ -157,6 +158,7 @@ def test_the_page_works_by_keyboard_and_cuts_nothing_off(hosts: Pair, browser: B
             | {"number": number, "time": number}
             for number, (at, kind, name, data) in enumerate(events)
         ]
+        feed = with_typed_tasks({"events": feed})["events"]  # As if from an earlier release.
         return list(
             browser.evaluate(f"""import('/web/parts/event-sentences.js').then(({{Chronicle}}) => {{
                 const chronicle = new Chronicle();
@@ -175,7 +177,7 @@ def test_the_page_works_by_keyboard_and_cuts_nothing_off(hosts: Pair, browser: B
         ],
         *[(at, "node", "c", {"state": state}) for state in ("lost", "back") for at in "ab"],
         ("a", "vm", "db", {"novel": 1}),
-        ("b", "task", "", {"task": "node.drain", "state": "done"}),
+        ("b", "task", "", {"task": "node.drain", "state": "running"}),
         ("b", "task", "copies of main", {"task": "site.test", "state": "done"}),
         ("a", "task", "db", {"task": "site.prepare", "state": "done"}),
         ("a", "task", "web", {"task": "site.prepare", "state": "failed"}),
@@ -188,18 +190,17 @@ def test_the_page_works_by_keyboard_and_cuts_nothing_off(hosts: Pair, browser: B
         "c is lost, so its VMs with fail-over restart elsewhere.",
         "c is back.",
         "db reports novel 1.",
-        "Draining b succeeded.",
+        "Draining b has begun.",
         "Testing copies of main has ended.",
-        "Beginning a round of web failed.",
+        "Beginning a copy round of web failed.",
     ]
 
     result = {"returned": ["web"], "stayed": ["db: node-a lacks the memory"]}
     undrain = node.ask("tasks")["tasks"][0] | {"kind": "node.undrain", "result": result}
-    browser.mock_response(
-        "/cluster/tasks", {"tasks": [undrain], "elsewhere": [], "missing_nodes": []}
-    )
+    tasks = with_typed_tasks({"tasks": [undrain], "elsewhere": [], "missing_nodes": []})
+    browser.mock_response("/cluster/tasks", tasks)
     visit(browser, "Tasks")
-    browser.wait_for_text("failed db: node-a lacks the memory", "tbody")
+    browser.wait_for_text("failed Migrated back 1 VM: web. db: node-a lacks the memory", "tbody")
 
     listed = node.ask("cluster/vms")
     listed["vms"][0]["last_exit"] = crashed["why"]

@@ -3,6 +3,8 @@
 from novacron.tasks.traits import Holding, Traits
 
 PLAIN = Traits(
+    title="Making {}",
+    report="plain",
     resource=None,
     visible_to="project except default",
     takes_slot=True,

@@ -38,7 +38,9 @@ def test_each_id_is_looked_for_in_an_argument_that_exists() -> None:
 
 @pytest.mark.parametrize("result", [{"id": "1"}, {"id": "1", "name": "web", "colour": "red"}])
 def test_a_result_that_departs_from_its_type_fails_its_test(result, monkeypatch) -> None:
-    monkeypatch.setattr(Events, "publish_task", lambda *_: None)  # Hides it from the fixture.
+    monkeypatch.setattr(
+        Events, "publish_task", lambda *_, **named: None
+    )  # Hides it from the fixture.
     with pytest.raises(ValidationError, match=r"typed_result\.vm_stop"), results_checked():
         Events().publish_task(Task(kind="vm.stop", state="done", result=result))
 

@@ -146,10 +146,10 @@ async def test_what_a_stop_of_the_node_cut_off_is_taken_back_and_told(tmp_path):
     ("end", "why"),
     [
         ("error", "cannot reach it"),
-        ("bug", "make of web failed unexpectedly: KeyError"),
+        ("bug", "Making web failed unexpectedly: KeyError"),
         ("cancel", "the cancellation came too late"),
-        ("deadline", "make of web timed out: the deadline of 60 s was exceeded"),
-        ("stop", "make of web was interrupted: the node stopped while the task was running"),
+        ("deadline", "Making web timed out: the deadline of 60 s was exceeded"),
+        ("stop", "Making web was interrupted: the node stopped while the task was running"),
     ],
 )
 async def test_a_task_with_a_lasting_effect_says_so_however_it_ends(tmp_path, end, why):

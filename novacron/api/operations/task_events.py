@@ -19,6 +19,7 @@ from novacron.tasks.events import Event
 from novacron.tasks.record import ENDED
 from novacron.tasks.resources import for_event
 from novacron.tasks.visibility import allows_task
+from novacron.tasks.wording import event_words
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -78,7 +79,9 @@ class TaskEvents:
         data = {"task": task["kind"], "state": task["state"]}
         at = task["finished_at"] or clock.wall()
         resource = for_event(resource_in(task), task["subject"])
-        event = Event(task["version"], at, "task", self._id, task["subject"], data, resource)
+        node, subject = task["node"], task["subject"]
+        words = event_words(task["kind"], subject, node, task["state"], task["result"])
+        event = Event(task["version"], at, "task", self._id, subject, data, resource, words)
         events = [] if event.number == after else [event.view()]
         return {"events": events, "next": event.number, "lost": False}
 

@@ -60,7 +60,10 @@ class Inquiry(Group):
         tasks = self._host.tasks
         ids = list(takewhile(tasks.has, (task_id(query.attempt, number) for number in count())))
         if ids:
-            return AttemptReport(state="queued", task=dict(_as_queued(tasks.matching(ids[-1])[0])))
+            task = tasks.matching(ids[-1])[0]
+            return AttemptReport(
+                state="queued", task=dict(_as_queued(task, tasks.view(task.id)["node"]))
+            )
         keep = self._orchestration.context.settings.keep_tasks
         # One whose rollback is pending outlives newer ones.
         kept = {task.id for task in tasks.unfinished()}
@@ -77,7 +80,7 @@ def may_have_pruned(ended: Sequence[responses.Task], keep: int, since: float) ->
     return is_full and not any((task["finished_at"] or since) < since for task in ended)
 
 
-def _as_queued(task: Task) -> responses.Task:
+def _as_queued(task: Task, node: str) -> responses.Task:
     """Return *task* as the first response had it. Its result is for those who may read the task."""
-    fields = ("id", "kind", "subject", "arguments", "holds", "caller", "created_at")
-    return Task(**{name: getattr(task, name) for name in fields}).view()
+    fields = ("id", "kind", "subject", "arguments", "holds", "caller", "requester", "created_at")
+    return Task(**{name: getattr(task, name) for name in fields}).view(node=node)

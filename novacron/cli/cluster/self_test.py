@@ -5,31 +5,22 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-from collections import Counter
-from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from novacron.cli.client_errors import NodeRefusedError
 from novacron.cli.command import CONNECTED_NODE, Command
 from novacron.cli.options import QUIET, flag, one_of, option
-from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.result import is_silent, print_result
 from novacron.cli.output.tables import as_json, cell, terminal_width
-from novacron.cli.output.wrapping import wrap_with_hanging_indent
 from novacron.cli.task_progress import EXIT_FAILED, TaskFailedError, TaskRunner, task_error
+from novacron.cli.task_reports import format_report, worded
 from novacron.system import exits, rights
 
 if TYPE_CHECKING:
     from novacron import responses
 
 PARTS = ("fsync", "locks", "paths", "boot", "growth", "pools", "backups", "networks", "migration")
-_LABELS = {"passed": "ok", "left_out": "-", "warning": "WARN", "failed": "FAIL"}
-"""In the order in which they are printed: the worst last, where the operator looks."""
-_DIRECTED = ("migration", "pool", "growth", "network-speed")
-"""The checks that go from one node to another."""
-_INDENT = " " * 6
-_MAX_TITLE_CHARACTERS = 36
 
 
 def _parse_parts(text: str) -> list[str]:
@@ -67,7 +58,8 @@ def run_cluster_test(args: argparse.Namespace) -> int:
         print_result(args, task, ())
         raise task_error(task)
     result = cast("responses.ClusterTestResult", task["result"])
-    print_result(args, task, lambda: format_result(result, terminal_width()))
+    report = cast("responses.TaskReport", worded(task)["report"])
+    print_result(args, task, lambda: format_report(report, terminal_width()))
     if args.report:
         from novacron.cli.cluster.self_test_report import shareable_report
 
@@ -121,47 +113,6 @@ def _write_report(path: Path, text: str | None) -> None:
             why=exc.strerror or str(exc),
             remedy="choose another file with --report",
         ) from exc
-
-
-def format_result(result: responses.ClusterTestResult, width: int | None) -> Iterator[str]:
-    checks = result["checks"]
-    if not checks:
-        yield "No test has left anything."
-        return
-    first = {
-        name: index for index, name in enumerate(dict.fromkeys(one["check"] for one in checks))
-    }
-    ranks = {status: index for index, status in enumerate(_LABELS)}
-
-    def place(one: responses.ClusterCheck) -> tuple[int, int, str]:
-        # Hosts are tested at once, but migrations one after the other.
-        title = "" if one["check"] == "migration" else _title(one)
-        return ranks.get(one["status"], 0), first[one["check"]], title
-
-    title_width = min(_MAX_TITLE_CHARACTERS, max(len(_title(one)) for one in checks))
-    for one in sorted(checks, key=place):
-        start = f"{_LABELS.get(one['status'], '?'):<6}{_title(one):<{title_width}}  "
-        yield from wrap_with_hanging_indent(start, cell(one["summary"]), width)
-        if one["remedy"]:
-            yield from wrap_with_hanging_indent(f"{_INDENT}do: ", cell(one["remedy"]), width)
-    counts = Counter(one["status"] for one in checks)
-    warnings = f"{counts['warning']} warning{'' if counts['warning'] == 1 else 's'}"
-    yield ""
-    yield (
-        f"{counts['failed']} failed, {warnings}, {counts['left_out']} left out, "
-        f"{counts['passed']} ok, in {format_seconds(result['seconds'])}."
-    )
-    if unproved := result.get("unproved"):
-        yield ""
-        yield "This test has not proved:"
-        for text in unproved:
-            yield from wrap_with_hanging_indent("  * ", cell(text), width)
-
-
-def _title(check: responses.ClusterCheck) -> str:
-    nodes = (" to " if check["check"] in _DIRECTED else ", ").join(check["nodes"][:2])
-    more = ", …" if len(check["nodes"]) > 2 else ""
-    return cell(" ".join(filter(None, (check["check"], check["subject"], nodes + more))))
 
 
 COMMANDS = [

@@ -18,8 +18,8 @@ from novacron.cli.declarative.vm_creation import (
     why_unplaced,
     without_vms,
 )
-from novacron.cli.task_progress import describe_undo
 from novacron.cli.vm.growth import await_growth, growth_failures
+from novacron.tasks.trash_notes import describe_undo
 from novacron.vm.errors import VmCapacityError
 
 if TYPE_CHECKING:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 
 LONG_POLL_SECONDS = 5
+MAX_REMEMBERED_TASKS = 10_000
 _LINE = "{:<13}  {:<19}  {:<5}  {:<16}  {}"  # Fixed widths: later rows are not known yet.
 _HEADINGS = ("NUMBER", "TIME", "KIND", "NAME", "CHANGE")
 
@@ -45,13 +46,14 @@ def show_event_log(args: argparse.Namespace) -> int:
     response: responses.EventList = follower.first_call(fetch) if args.follow else fetch()
     print_note(args, _LINE.format(*_HEADINGS))
     source, since = responder(), args.since
+    task_states: dict[str, object] = {}
     while True:
         if lost := response["lost"] and query["after"]:
             warn(
                 f"events after {query['after']} may be missing: the node restarted or dropped them"
             )
         for event in response["events"]:
-            if event["time"] >= since:
+            if _is_news(event, task_states) and event["time"] >= since:
                 print_record(args, event, partial(_format_event_line, event))
         if not args.follow:
             return exits.FAILED if lost else exits.OK
@@ -76,6 +78,7 @@ def _show_cluster_events(args: argparse.Namespace, query: dict[str, Any]) -> int
     response: responses.ClusterEvents = follower.first_call(fetch) if args.follow else fetch()
     print_note(args, f"{'NODE':<16}  {_LINE.format(*_HEADINGS)}")
     missing: dict[str, str] = {}
+    task_states: dict[str, object] = {}
     while True:
         before = missing
         missing = {one["node_id"]: one["name"] for one in response["missing_nodes"]}
@@ -86,7 +89,7 @@ def _show_cluster_events(args: argparse.Namespace, query: dict[str, Any]) -> int
         for name in response["lost"]:
             warn(f"events of {name} may be missing: the node restarted or dropped them")
         for event in response["events"]:
-            if event["time"] >= args.since:
+            if _is_news(event, task_states) and event["time"] >= args.since:
                 print_record(args, event, f"{cell(event['node']):<16}  {_format_event_line(event)}")
         if not response["more"]:
             if not args.follow:
@@ -97,8 +100,22 @@ def _show_cluster_events(args: argparse.Namespace, query: dict[str, Any]) -> int
         response = follower.retry(fetch)
 
 
+def _is_news(event: responses.EventView, task_states: dict[str, object]) -> bool:
+    """Nodes of release 290191266 repeat a task's state at each step, as all do for a task's id."""
+    if event["kind"] != "task":
+        return True
+    state = event["data"].get("state")
+    is_news = task_states.get(event["subject"]) != state
+    task_states[event["subject"]] = state
+    if len(task_states) > MAX_REMEMBERED_TASKS:
+        del task_states[next(iter(task_states))]
+    return is_news
+
+
 def _format_event_line(event: responses.EventView) -> str:
-    data = {name: value for name, value in event["data"].items() if value != ""}
+    data: object = {name: value for name, value in event["data"].items() if value != ""}
+    if words := event.get("task"):
+        data = f"{words['title']}: {words['outcome'] or 'ended'}"
     at = format_time(event["time"], precise=True)
     return _LINE.format(*map(cell, (event["number"], at, event["kind"], event["name"], data)))
 

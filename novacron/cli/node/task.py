@@ -1,9 +1,10 @@
-"""``novacron task``: list, watch and cancel background tasks."""
+"""``novacron task``: list, show, watch and cancel background tasks."""
 
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -14,19 +15,19 @@ from novacron.cli.command import Command, Group
 from novacron.cli.dry_runs import try_each
 from novacron.cli.options import QUIET, argument, flag
 from novacron.cli.output.failure import print_error
-from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.result import print_note, print_result, prints_json
-from novacron.cli.output.tables import cell, table
+from novacron.cli.output.tables import cell, pairs, table, terminal_width
 from novacron.cli.task_progress import (
     ENDED,
     EXIT_FAILED,
     SHORT_ID_LENGTH,
     TaskRunner,
-    format_progress,
+    format_step,
     succeeded,
     task_error,
     task_title,
 )
+from novacron.cli.task_reports import format_duration, format_report, format_steps, worded
 from novacron.cli.times import format_time
 
 if TYPE_CHECKING:
@@ -41,13 +42,12 @@ def list_tasks(args: argparse.Namespace) -> int:
 
 
 def _format_tasks(args: argparse.Namespace, response: responses.ClusterTasks) -> Iterator[str]:
-    tasks, node = response["tasks"], []
-    if elsewhere := response.get("elsewhere"):
-        tasks, node = sorted([*tasks, *elsewhere], key=lambda task: -task["created_at"]), ["node"]
+    tasks = [*response["tasks"], *response.get("elsewhere", ())]
     if tasks:
-        columns = ("id", "task", "state", "created", "duration", *node, "progress")
-        rows = [_task_table_row(task, with_node=bool(node)) for task in tasks]
-        yield table(columns, rows, optional=("duration", "created"), wrap_last=True)
+        columns = ("id", "task", "state", "started_by", "node", "created", "duration", "progress")
+        newest_first = sorted(tasks, key=lambda task: -task["created_at"])
+        rows = [_task_table_row(worded(task)) for task in newest_first]
+        yield table(columns, rows, optional=("duration", "created", "started_by"), wrap_last=True)
     else:
         yield "no tasks" if args.all else "no active tasks; --all includes finished ones"
     yield from missing_notes(response, "tasks")
@@ -61,23 +61,69 @@ def _fetch_tasks(client: NodeClient, state: str) -> Any:
     return client.get(f"tasks?state={state}")
 
 
-def _task_table_row(task: responses.Task, *, with_node: bool) -> list[object]:
-    started, finished, progress = task["started_at"], task["finished_at"], ""
-    if error := task["error"]:
-        progress = ": ".join(filter(None, (error.get("what"), error.get("why"))))
-        if error.get("node"):
-            progress = f"on {error['node']}: {progress}"
-    if not progress and task["state"] not in ENDED:
-        progress = format_progress(task).removeprefix(f"{task_title(task)}: ")
+def _task_table_row(task: responses.Task) -> list[object]:
     return [
         task["id"][:SHORT_ID_LENGTH],
-        task_title(task),
-        task["state"],
+        task["title"],
+        task["outcome"],
+        task["started_by"],
+        task["node"] or "here",
         format_time(task["created_at"]),
-        format_seconds(max(0.0, finished - started)) if started and finished else None,
-        *([task.get("node", "here")] if with_node else []),
-        progress,
+        format_duration(task["started_at"], task["finished_at"]),
+        _format_in_brief(task),
     ]
+
+
+def _format_in_brief(task: responses.Task) -> str:
+    if error := task["error"]:
+        text = ": ".join(filter(None, (error.get("what"), error.get("why"))))
+        return f"on {error['node']}: {text}" if error.get("node") else text
+    if task["state"] not in ENDED:
+        return format_step(task)
+    if not (report := task["report"]):
+        return ""
+    first_problem = [*report["failures"], *report["warnings"]][:1]
+    return " ".join(filter(None, (report["summary"], *first_problem)))
+
+
+def show_task(args: argparse.Namespace) -> int:
+    task: responses.Task = client_for(args).get(f"tasks/{_quote_id(args.id)}", "")
+    return print_result(args, task, lambda: _format_task(worded(task)))
+
+
+def _format_task(task: responses.Task) -> Iterator[str]:
+    resource = task.get("resource")
+    error: Mapping[str, object] = task["error"] or {}
+    facts = {
+        "task": task["title"],
+        "state": task["outcome"],
+        "id": task["id"],
+        "kind": task["kind"],
+        "vm": resource
+        and resource["kind"] == "vm"
+        and f"{resource['name']} ({resource['id'] or 'no id yet'})",
+        "started by": task["started_by"],
+        "node": task["node"],
+        "created": format_time(task["created_at"]),
+        "duration": format_duration(task["started_at"], task["finished_at"]),
+        "attempts": task["attempts"] > 1 and task["attempts"],
+        "progress": task["state"] not in ENDED and format_step(task),
+        "error": error.get("what"),
+        "why": error.get("why"),
+        "fix": error.get("remedy"),
+    }
+    yield pairs({name: value for name, value in facts.items() if value})
+    if task["steps"]:
+        yield f"\n{format_steps(task['steps'])}"
+    lines = _report_lines(task)
+    if (report := task["report"]) and all(one["status"] != "failed" for one in report["items"]):
+        lines += [f"failed: {cell(text)}" for text in report["failures"]]
+    if lines:
+        yield "\n" + "\n".join(lines).lstrip("\n")
+
+
+def _report_lines(task: responses.Task) -> list[str]:
+    return [*format_report(report, terminal_width())] if (report := task["report"]) else []
 
 
 def watch_tasks(args: argparse.Namespace) -> int:
@@ -96,10 +142,11 @@ def watch_tasks(args: argparse.Namespace) -> int:
             tasks = [*active["tasks"], *active.get("elsewhere", [])]
         tasks = [runner.wait_for(task) for task in tasks]
     print_result(args, {"tasks": tasks}, () if tasks else "no active tasks")
-    for task in tasks:
-        if task["state"] == "cancelled" or succeeded(task):
-            print_note(args, _format_state(task))
-        elif not prints_json(args):
+    for task in map(worded, tasks):
+        has_failed = task["outcome"] == "failed"
+        print_note(args, [*([] if has_failed else [_format_state(task)]), *_report_lines(task)])
+        if has_failed and not prints_json(args):
+            sys.stdout.flush()
             print_error(task_error(task))
     return 0 if all(map(succeeded, tasks)) and not is_partial else EXIT_FAILED
 
@@ -112,7 +159,7 @@ def cancel_tasks(args: argparse.Namespace) -> int:
 
 
 def _format_state(task: responses.Task) -> str:
-    line = f"{task_title(task)} is {task['state']}"
+    line = f"{task_title(task)} is {worded(task)['outcome']}"
     # A cancellation that came too late must not pass for a rollback.
     return f"{line}: {cell(error['what'])}" if (error := task["error"]) else line
 
@@ -123,10 +170,11 @@ def _quote_id(text: str) -> str:
 
 COMMANDS = [
     Group(
-        "task - List, watch and cancel background tasks",
+        "task - List, show, watch and cancel background tasks",
         "Long operations run as tasks on a node. A task continues after the command that started it\nexits, and is rolled back if it fails or is cancelled. The default action is `list`. An ID may\nbe shortened to a prefix of at least four characters.",
         {
             "novacron task": "list active tasks",
+            "novacron task show 5f0c": "who started it, its steps and its result",
             "novacron task watch 5f0c": "wait until the task ends",
             "novacron task cancel 5f0c": "cancel and roll back",
         },
@@ -142,8 +190,15 @@ COMMANDS = [
             watch="task",
         ),
         Command(
+            "show - Show a task with its steps and its result",
+            "Show what a task does, who started it and on which node, its steps, and its result or error. That\nincludes the report of `novacron cluster test`. Each node keeps its last orchestration.keep_tasks\ntasks.",
+            {"novacron task show 5f0c": ""},
+            show_task,
+            argument("TASK", "task id", dest="id"),
+        ),
+        Command(
             "watch - Watch tasks until they finish",
-            "Show the progress of tasks until they finish. Ctrl-C stops watching; the tasks continue.",
+            "Show the progress of tasks until they finish, and then their results. Ctrl-C stops watching; the\ntasks continue.",
             {"novacron task watch": "all active tasks"},
             watch_tasks,
             argument("TASK", "task ids (default: all active)", dest="ids", nargs="*"),

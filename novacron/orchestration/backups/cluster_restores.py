@@ -57,6 +57,8 @@ MAX_PARALLEL_READS: Final = 4  # each restic takes up to 60 MiB to derive its ke
 class RestoreAllTask(CostlyTask):
     KIND = "backup.restore_all"
     TRAITS = Traits(
+        title="Restoring all VMs from backup target {}",
+        report="restore all",
         resource=Resource("backup_target", id_at="", makes=None),
         visible_to="no member",
         takes_slot=False,

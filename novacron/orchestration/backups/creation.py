@@ -66,6 +66,8 @@ OUTLINE_SECONDS: Final = 5.0
 class BackupTask(TaskArguments):
     KIND = "backup.create"
     TRAITS = Traits(
+        title="Backing up {}",
+        report="plain",
         resource=Resource("backup", id_at="", makes="backup"),
         visible_to="project",
         takes_slot=False,

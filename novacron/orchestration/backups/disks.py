@@ -58,6 +58,8 @@ Step = Callable[[TaskContext, Vm], Awaitable[None]]
 class ReplaceTask(CostlyTask):
     KIND = "backup.replace"
     TRAITS = Traits(
+        title="Replacing {} with its backup",
+        report="plain",
         resource=Resource("vm", id_at="vm", makes=None),
         visible_to="project",
         takes_slot=False,
@@ -83,6 +85,8 @@ class ReplaceTask(CostlyTask):
 class AttachTask(ReplaceTask):
     KIND = "backup.attach"
     TRAITS = Traits(
+        title="Attaching a backup to {}",
+        report="plain",
         resource=Resource("vm", id_at="vm", makes=None),
         visible_to="project",
         takes_slot=False,
@@ -100,6 +104,8 @@ class AttachTask(ReplaceTask):
 class DetachTask(TaskArguments):
     KIND = "backup.detach"
     TRAITS = Traits(
+        title="Detaching a backup from {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,
@@ -122,6 +128,8 @@ class DetachTask(TaskArguments):
 class ApplyTask(TaskArguments):
     KIND = "backup.apply"
     TRAITS = Traits(
+        title="Applying restored disks to {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project except default",
         takes_slot=True,
@@ -145,6 +153,8 @@ class ApplyTask(TaskArguments):
 class PlugTask(ApplyTask):
     KIND = "backup.plug"  # unlike the other, it leaves the VM's own disks alone
     TRAITS = Traits(
+        title="Plugging a backup's disks into {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project except default",
         takes_slot=True,

@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 class LiveRestoreTask(CostlyTask):
     KIND = "backup.restore_live"
     TRAITS = Traits(
+        title="Restoring {} live from a backup",
+        report="plain",
         resource=Resource("vm", id_at="", makes="vm"),
         visible_to="project",
         takes_slot=False,

@@ -50,6 +50,8 @@ LOCK_HOLDERS: Final = PeerCall("backup.lock_holders", LockQuery, LockStates)
 class UnlockTask(TaskArguments):
     KIND = "backup.unlock"
     TRAITS = Traits(
+        title="Unlocking backup target {}",
+        report="plain",
         resource=Resource("backup_target", id_at="", makes=None),
         visible_to="project except default",
         takes_slot=False,

@@ -32,6 +32,8 @@ BUSY_RETRY_SECONDS: Final = 2.0
 class ReleaseBitmapsTask(TaskArguments):
     KIND = "backup.release"
     TRAITS = Traits(
+        title="Ending change tracking for backups of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project except default",
         takes_slot=True,

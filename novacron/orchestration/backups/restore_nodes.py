@@ -22,6 +22,7 @@ from novacron.placement import hosts
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import ENDED, Task, check_done
+from novacron.tasks.requesters import Requester, acting_for
 from novacron.units import VmId
 from novacron.vm.errors import VmNotFoundError, VmUnresponsiveError
 from novacron.vm.spec import NO_VM_ID, Vm
@@ -41,6 +42,7 @@ class Begin(PeerMessage):
     arguments: RestoreTask
     name: str
     caller: str
+    requester: Requester | None = None
 
 
 class OfRestore(PeerMessage):
@@ -118,7 +120,12 @@ class RestoreNodes:
         if node.id == self.own.id:
             done = await run_subtask(self._tasks, parent, arguments, name, arguments.id)
             return cast("responses.NewVmResult", done.result)
-        request = Begin(arguments=arguments, name=name, caller=parent.task.caller)
+        request = Begin(
+            arguments=arguments,
+            name=name,
+            caller=parent.task.caller,
+            requester=parent.task.requester,
+        )
         try:
             view = (await BEGIN.call(self._peers, node.id, request)).view()
         except NetworkError as exc:
@@ -158,9 +165,10 @@ class RestoreNodes:
 
     async def _begin(self, node: str, request: Begin) -> RestoreView:
         arguments = request.arguments
-        task = await self._tasks.enqueue(
-            arguments, request.name, caller=request.caller, holds=[arguments.id]
-        )
+        with acting_for(request.caller, request.requester):
+            task = await self._tasks.enqueue(
+                arguments, request.name, caller=request.caller, holds=[arguments.id]
+            )
         return RestoreView(task=self._tasks.view(task.id))
 
     async def _watch(self, node: str, request: OfRestore) -> RestoreView:

@@ -66,6 +66,8 @@ class PlannedChanges(Stored):
 class RestoreTask(CostlyTask):
     KIND = "backup.restore"
     TRAITS = Traits(
+        title="Restoring {} from a backup",
+        report="plain",
         resource=Resource("vm", id_at="id", makes="vm"),
         visible_to="project",
         takes_slot=False,

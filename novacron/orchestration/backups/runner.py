@@ -53,6 +53,8 @@ _not_expired = Gauge(
 class RetentionTask(TaskArguments):
     KIND = "backup.expire"
     TRAITS = Traits(
+        title="Deleting the expired backups of schedule {}",
+        report="plain",
         resource=Resource("backup_schedule", id_at="", makes=None),
         visible_to="project except default",
         takes_slot=False,

@@ -57,6 +57,8 @@ MAX_PARALLEL_LISTINGS: Final = 4  # each restic takes up to 60 MiB to derive its
 class DeleteBackupTask(TaskArguments):
     KIND = "backup.delete"
     TRAITS = Traits(
+        title="Deleting backup {}",
+        report="plain",
         resource=Resource("backup", id_at="", makes=None),
         visible_to="project except default",
         takes_slot=False,
@@ -75,6 +77,8 @@ class MembersDeletionTask(DeleteBackupTask):
 
     KIND = "backup.remove"
     TRAITS = Traits(
+        title="Deleting a backup of {}",
+        report="plain",
         resource=Resource("backup", id_at="backup", makes=None),
         visible_to="project",
         takes_slot=False,
@@ -89,6 +93,8 @@ class MembersDeletionTask(DeleteBackupTask):
 class PruneTargetTask(TaskArguments):
     KIND = "backup.prune"
     TRAITS = Traits(
+        title="Freeing space in backup target {}",
+        report="plain",
         resource=Resource("backup_target", id_at="", makes=None),
         visible_to="project except default",
         takes_slot=False,

@@ -41,6 +41,8 @@ POLL_INTERVAL_SECONDS: Final = 0.25
 class VerifyTask(TaskArguments):
     KIND = "backup.verify"
     TRAITS = Traits(
+        title="Verifying backups of {}",
+        report="plain",
         resource=Resource("backup_or_target", id_at="", makes=None),
         visible_to="project",
         takes_slot=False,

@@ -147,7 +147,7 @@ class Description(Stored):
 
 def _taken_over_error(task: Task) -> VmUnavailableError:
     return VmUnavailableError(
-        f"{task.kind} of {task.subject} was cancelled",
+        f"{task.title} was cancelled",
         why="another node has taken the VM over",
         remedy="find the VM with `novacron vm list`, and run the operation again",
     )

@@ -39,7 +39,7 @@ def watch_events(
             if events.lost(position):
                 controller.enqueue_all()
             else:
-                for event in events.since(position, kinds, None):
+                for event in events.since(position, kinds, None, with_repeats=True):
                     controller.enqueue(*keys_of(event))
 
     return watch

@@ -55,7 +55,14 @@ def build_host(
     records = RecordsWithReserve(data)
     events = Events()
     inventory = Inventory(records, events.publish)
-    tasks = Tasks(records, events, context.settings, missing_handlers, name_in_cluster)
+    tasks = Tasks(
+        records,
+        events,
+        context.settings,
+        missing_handlers,
+        name_in_cluster,
+        lambda: context.own.name,
+    )
     evidence = NodeEvidence(inventory, tasks, context.peers)
     pools = Pools(vm_settings, data, evidence, count_trash_entries, context.own.name, admit_write)
     hypervisor = Hypervisor(

@@ -83,6 +83,8 @@ MAX_NOTE_CHARACTERS = 300
 class ImportForeign(CostlyTask):
     KIND = "vm.import.foreign"
     TRAITS = Traits(
+        title="Importing {}",
+        report="plain",
         resource=Resource("vm", id_at="vm.id", makes="vm"),
         visible_to="project",
         takes_slot=True,

@@ -42,6 +42,8 @@ class Terms(Stored):
 class Migrate(TaskArguments):
     KIND = "vm.migrate"
     TRAITS = Traits(
+        title="Migrating {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,
@@ -86,6 +88,8 @@ class Stay(UndoStep):
 class Settle(TaskArguments):
     KIND = "vm.settle"
     TRAITS = Traits(
+        title="Resolving the interrupted migration of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=False,  # The guest is paused until this task has run.
@@ -109,6 +113,8 @@ class Settle(TaskArguments):
 class Arrive(TaskArguments):
     KIND = "vm.arrive"
     TRAITS = Traits(
+        title="Receiving {} from another node",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=False,
@@ -132,6 +138,8 @@ class Arrive(TaskArguments):
 class ArriveFromSite(Arrive):
     KIND = "site.arrive"
     TRAITS = Traits(
+        title="Receiving {} from another site",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project except default",
         takes_slot=False,

@@ -52,6 +52,8 @@ if TYPE_CHECKING:
 class AddNicTask(TaskArguments):
     KIND = "vm.nic.add"
     TRAITS = Traits(
+        title="Adding a NIC to {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes="nic"),
         visible_to="project",
         takes_slot=True,
@@ -78,6 +80,8 @@ class AddNicTask(TaskArguments):
 class RemoveNicTask(TaskArguments):
     KIND = "vm.nic.remove"
     TRAITS = Traits(
+        title="Removing a NIC from {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,

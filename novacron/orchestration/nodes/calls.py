@@ -102,6 +102,8 @@ class ForwardedCaller(PeerMessage):
     """The client's address, as seen by the forwarding node or its trusted proxy."""
     project: str | None = None
     """The call's project, for lists. The request's names are full ones already."""
+    requester: dict[str, str] | None = None
+    """The person behind a change; see :mod:`novacron.tasks.requesters`. Release 290191266 ignores it."""
 
 
 OF_MEMBER: Final = "member:"

@@ -59,6 +59,7 @@ from novacron.security.access.resources import is_member
 from novacron.security.access.scope import ProjectScope
 from novacron.tasks import conditions
 from novacron.tasks.references import ID_LENGTH, as_name, matching_ids
+from novacron.tasks.requesters import requester_of
 from novacron.tasks.visibility import allows_task
 from novacron.units import MIB
 from novacron.vm.errors import VmError, VmUnavailableError, VmUnresponsiveError
@@ -195,9 +196,9 @@ class Forwarder:
         for task in (response.get("task"), *(response.get("tasks") or ())):
             if isinstance(task, dict) and "id" in task:
                 self._cache_task_owner(task, node)
-                _name_node_of_failure(task, node)
+                _name_node(task, node)
         if operation in ("task.read", "task.cancel"):
-            _name_node_of_failure(response, node)
+            _name_node(response, node)
         return response
 
     def _knows_image_defaults(self, node: Node) -> bool:
@@ -339,8 +340,9 @@ class Forwarder:
         return found[0][0] if found else None
 
 
-def _name_node_of_failure(task: JsonObject, node: Node) -> None:
-    """Add the node to the error of a task that an earlier release has run."""
+def _name_node(task: JsonObject, node: Node) -> None:
+    """Add the node to a task that an earlier release has run, and to its error."""
+    task.setdefault("node", node.name)
     if isinstance(error := task.get("error"), dict):
         error.setdefault("node", node.name)
 
@@ -359,6 +361,7 @@ def _build_forwarded_request(
             resources=tuple(principal.resources),
             address=principal.address,
             project=principal.project or None,
+            requester=requester_of(f"{principal.kind}:{principal.name}") or None,
         ),
     )
 

@@ -128,7 +128,7 @@ class OwnHost:
         if self._events.lost(number - 1):
             return None
         ids: set[VmId] = set()
-        for event in self._events.since(number - 1, "vm,task", None):
+        for event in self._events.since(number - 1, "vm,task", None, with_repeats=True):
             held = [event.subject] if event.kind == "vm" else self._tasks.holds(event.subject)
             ids.update(map(VmId, held))
         vms = self._inventory.vms

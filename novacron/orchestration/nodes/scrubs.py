@@ -24,6 +24,8 @@ DEADLINE_SECONDS: Final = 3600.0
 class Scrub(TaskArguments):
     KIND = "cluster.scrub"
     TRAITS = Traits(
+        title="Erasing unencrypted secrets from etcd's files on {}",
+        report="plain",
         resource=None,
         visible_to="no member",
         takes_slot=False,

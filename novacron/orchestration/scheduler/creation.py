@@ -83,6 +83,8 @@ class FetchAndCreate(CostlyTask):
 
     KIND = "vm.fetch"
     TRAITS = Traits(
+        title="Fetching images and creating {}",
+        report="plain",
         resource=Resource("vm", id_at=DERIVED_ID, makes="vm"),
         visible_to="project",
         takes_slot=False,

@@ -78,6 +78,8 @@ class ImageNames(Protocol):
 class Import(CostlyTask):
     KIND = "vm.import"
     TRAITS = Traits(
+        title="Importing {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes="vm"),
         visible_to="project",
         takes_slot=True,

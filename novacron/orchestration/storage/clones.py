@@ -49,6 +49,8 @@ if TYPE_CHECKING:
 class CreateClone(CostlyTask):
     KIND = "vm.clone"
     TRAITS = Traits(
+        title="Creating {} as a clone",
+        report="plain",
         resource=Resource("vm", id_at="machine.id", makes="vm"),
         visible_to="project",
         takes_slot=True,

@@ -60,6 +60,8 @@ AnyHardware = TypeVar("AnyHardware", bound=Hardware)
 class MoveDiskTask(CostlyTask):
     KIND = "vm.disk.move"
     TRAITS = Traits(
+        title="Moving a disk of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,

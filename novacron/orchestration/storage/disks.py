@@ -63,6 +63,8 @@ MAX_NAME_LENGTH = 20
 class AddDiskTask(CostlyTask):
     KIND = "vm.disk.add"
     TRAITS = Traits(
+        title="Adding a disk to {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes="disk"),
         visible_to="project",
         takes_slot=True,
@@ -96,6 +98,8 @@ class AddDiskTask(CostlyTask):
 class ResizeDiskTask(CostlyTask):
     KIND = "vm.disk.resize"
     TRAITS = Traits(
+        title="Growing a disk of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,
@@ -131,6 +135,8 @@ class ResizeDiskTask(CostlyTask):
 class RemoveDiskTask(CostlyTask):
     KIND = "vm.disk.remove"
     TRAITS = Traits(
+        title="Removing a disk from {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,
@@ -158,6 +164,8 @@ class RemoveDiskTask(CostlyTask):
 class LimitDiskTask(TaskArguments):
     KIND = "vm.disk.limit"
     TRAITS = Traits(
+        title="Limiting a disk of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,

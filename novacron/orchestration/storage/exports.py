@@ -33,6 +33,8 @@ POLL_INTERVAL_SECONDS = 1.0
 class Export(TaskArguments):
     KIND = "vm.export"
     TRAITS = Traits(
+        title="Exporting {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,

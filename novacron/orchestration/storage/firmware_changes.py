@@ -49,6 +49,8 @@ if TYPE_CHECKING:
 class ChangeFirmwareTask(TaskArguments):
     KIND = "vm.firmware.change"
     TRAITS = Traits(
+        title="Changing the firmware of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,

@@ -63,6 +63,8 @@ class CleanUpTask(MergeOverlays):
 
     KIND = "vm.clean_up"
     TRAITS = Traits(
+        title="Removing unused files of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,

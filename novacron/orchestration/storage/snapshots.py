@@ -59,6 +59,8 @@ log = logging.getLogger("novacron.vm")
 class SnapshotTask(CostlyTask):
     KIND = "vm.snapshot"
     TRAITS = Traits(
+        title="Taking a snapshot of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes="snapshot"),
         visible_to="project",
         takes_slot=True,
@@ -88,6 +90,8 @@ class SnapshotTask(CostlyTask):
 class RestoreTask(CostlyTask):
     KIND = "vm.restore"
     TRAITS = Traits(
+        title="Rolling {} back to a snapshot",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,
@@ -125,6 +129,8 @@ class RestoreTask(CostlyTask):
 class DeleteSnapshotTask(TaskArguments):
     KIND = "vm.snapshot.delete"
     TRAITS = Traits(
+        title="Deleting a snapshot of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,

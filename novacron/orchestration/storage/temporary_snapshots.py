@@ -38,6 +38,8 @@ Preparation = Callable[[Vm, Guest | None], Awaitable[None]]
 class CreateExportSnapshot(TaskArguments):
     KIND = "vm.export.prepare"
     TRAITS = Traits(
+        title="Preparing the export of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,
@@ -62,6 +64,8 @@ class CreateExportSnapshot(TaskArguments):
 class DeleteExportSnapshot(TaskArguments):
     KIND = "vm.export.cleanup"
     TRAITS = Traits(
+        title="Ending the export of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,
@@ -85,6 +89,8 @@ class DeleteExportSnapshot(TaskArguments):
 class CreateBackupSnapshot(CreateExportSnapshot):
     KIND = "backup.prepare"
     TRAITS = Traits(
+        title="Preparing the backup of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project except default",
         takes_slot=True,
@@ -106,6 +112,8 @@ class CreateBackupSnapshot(CreateExportSnapshot):
 class DeleteBackupSnapshot(DeleteExportSnapshot):
     KIND = "backup.cleanup"
     TRAITS = Traits(
+        title="Ending the backup of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project except default",
         takes_slot=True,
@@ -127,6 +135,8 @@ class DeleteBackupSnapshot(DeleteExportSnapshot):
 class CreateSiteSnapshot(CreateExportSnapshot):
     KIND = "site.prepare"
     TRAITS = Traits(
+        title="Beginning a copy round of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project except default",
         takes_slot=True,
@@ -148,6 +158,8 @@ class CreateSiteSnapshot(CreateExportSnapshot):
 class DeleteSiteSnapshot(DeleteExportSnapshot):
     KIND = "site.cleanup"
     TRAITS = Traits(
+        title="Ending a copy round of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project except default",
         takes_slot=True,

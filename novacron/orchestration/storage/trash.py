@@ -60,6 +60,8 @@ PURGE_RETRY_SECONDS: Final = 3600.0
 class RestoreEntryTask(TaskArguments):
     KIND = "trash.restore"
     TRAITS = Traits(
+        title="Restoring {} from the trash",
+        report="plain",
         resource=Resource("vm_or_trash_entry", id_at="", makes=None),
         visible_to="project",
         takes_slot=True,
@@ -92,6 +94,8 @@ class RestoreEntryTask(TaskArguments):
 class PurgeEntryTask(TaskArguments):
     KIND = "trash.purge"
     TRAITS = Traits(
+        title="Purging a trash entry of {}",
+        report="plain",
         resource=Resource("trash_entry", id_at="entry", makes=None),
         visible_to="project",
         takes_slot=True,

@@ -52,6 +52,8 @@ VIEW_SECONDS: Final = 1.0
 class GrowTask(TaskArguments):
     KIND = "vm.grow"
     TRAITS = Traits(
+        title="Adding vCPUs or memory to {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=False,

@@ -88,6 +88,8 @@ def classify_lifetimes(lives: Iterable[VmLifetime]) -> dict[VmLifetime, tuple[in
 class Train(TaskArguments):
     KIND = "ml.train"
     TRAITS = Traits(
+        title="Training model {}",
+        report="plain",
         resource=Resource("model", id_at="", makes=None),
         visible_to="no member",
         takes_slot=False,

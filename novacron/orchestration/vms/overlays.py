@@ -59,6 +59,8 @@ MAX_RETRY_SECONDS: Final = 900.0
 class MergeOverlays(TaskArguments):
     KIND = "vm.merge"
     TRAITS = Traits(
+        title="Committing overlays of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,

@@ -40,6 +40,8 @@ RESTART_SHUTDOWN_SECONDS = 60.0
 class StartTask(TaskArguments):
     KIND = "vm.start"
     TRAITS = Traits(
+        title="Starting {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,
@@ -62,6 +64,8 @@ class StartTask(TaskArguments):
 class StopTask(TaskArguments):
     KIND = "vm.stop"
     TRAITS = Traits(
+        title="Stopping {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,
@@ -87,6 +91,8 @@ class StopTask(TaskArguments):
 class RestartTask(TaskArguments):
     KIND = "vm.restart"
     TRAITS = Traits(
+        title="Restarting {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,

@@ -72,6 +72,8 @@ class AdmittedPlan(Record):
 class CreateTask(CostlyTask):
     KIND = "vm.create"
     TRAITS = Traits(
+        title="Creating {}",
+        report="plain",
         resource=Resource("vm", id_at="machine.id", makes="vm"),
         visible_to="project",
         takes_slot=True,
@@ -103,6 +105,8 @@ class CreateTask(CostlyTask):
 class DeleteTask(CostlyTask):
     KIND = "vm.delete"
     TRAITS = Traits(
+        title="Deleting {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,

@@ -10,7 +10,7 @@ import pytest
 from novacron.api.errors import InvalidRequestError
 from novacron.cli.cluster.self_test import PARTS
 from novacron.orchestration.checks.selftest.requests import Part
-from tests.cli.vm.stand_in import ends
+from tests.cli.vm.stand_in import TASK, ends
 
 PATH = "/api/v1/cluster/test"
 HOST = {
@@ -73,6 +73,16 @@ def test_the_output_ends_with_what_was_not_proved(command):
     status, out, _ = command([BOOT], "--speed", unproved=["KVM on secret-a", "a fail-over"])
     assert status == 0
     assert out.endswith("s.\n\nThis test has not proved:\n  * KVM on secret-a\n  * a fail-over\n")
+
+
+@pytest.mark.parametrize("action", ["show", "watch"])
+@pytest.mark.parametrize("check", [BOOT | {"status": "warning"}, MTU])
+def test_the_task_has_the_same_report_later(command, run, node, action, check):
+    status, report, _ = command([check], unproved=["a fail-over"])
+    later, out, _ = run("--data-dir", str(node.root), "task", action, TASK)
+    assert out.endswith(report)
+    assert later == (status if action == "watch" else 0)
+    assert ("done with warnings" in out) is (check is not MTU)
 
 
 @pytest.mark.parametrize(

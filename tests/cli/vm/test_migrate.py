@@ -114,7 +114,7 @@ def test_progress_has_rounds_bytes_rate_and_end() -> None:
         "seconds_left": 3.04,
     }
     assert format_progress(task_view("vm.migrate", progress=progress)) == (
-        "vm.migrate web: sending its memory, round 2, 120 MiB of 192 MiB, 85.0 MiB/s, 3.0 s left"
+        "Migrating web: sending its memory, round 2, 120 MiB of 192 MiB, 85.0 MiB/s, 3.0 s left"
     )
 
 

@@ -277,7 +277,7 @@ def test_tasks_of_other_nodes_are_listed_with_their_node(
         {"tasks": [own], "elsewhere": [other]},
     )
     head, first, second = run("task", *at(node))[1].splitlines()
-    assert head.split()[-2:] == ["NODE", "PROGRESS"]
+    assert "NODE" in head.split()
     assert (first[:4], "node-b" in first, " here " in second) == ("beef", True, True)
 
 
@@ -289,12 +289,12 @@ def test_tasks_are_listed_watched_and_cancelled(
     rest.by_path["/api/v1/tasks?state=active"] = (200, {"tasks": [active]})
     _, out, _ = run("task", *at(node))
     line = out.splitlines()[1]
-    assert line.startswith("7a7a1234  vm.create web  running  ")
+    assert line.startswith("7a7a1234  Creating web  running  token admin  here  ")
     assert line.endswith("  copying, 1.0 GiB of 2.0 GiB")
     rest.tasks[TASK] = task_view(state="done")
-    assert run("task", "watch", *at(node)) == (0, "vm.create web is done\n", "")
+    assert run("task", "watch", *at(node)) == (0, "Creating web is done\n", "")
     rest.by_path[f"/api/v1/tasks/{TASK}/cancel"] = (200, task_view(state="cancelled"))
-    assert run("task", "cancel", TASK.upper(), *at(node)) == (0, "vm.create web is cancelled\n", "")
+    assert run("task", "cancel", TASK.upper(), *at(node)) == (0, "Creating web is cancelled\n", "")
 
 
 def test_pools_and_the_node(run: Run, node: DataDirectory, rest: Answers) -> None:

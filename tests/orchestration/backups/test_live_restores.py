@@ -230,7 +230,7 @@ async def test_a_restore_whose_start_is_cancelled_says_that_the_vm_did_not_start
     await a.tasks.cancel(start.id)
     result = (await a.tasks.wait_ended(restore.id)).result
     assert result["vm"]["state"] == "stopped"
-    assert "db did not start: vm.start of db was cancelled" in result["warning"]
+    assert "db did not start: Starting db was cancelled" in result["warning"]
     await copied(a)
 
 

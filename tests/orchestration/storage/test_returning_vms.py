@@ -2,8 +2,8 @@
 
 import pytest
 
-from novacron.cli.task_progress import describe_undo
 from novacron.orchestration.frame.requests import DeleteVm, EditVm
+from novacron.tasks.trash_notes import describe_undo
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Publish, Vm
 from tests.orchestration.networks.reserving import add_network, add_vm, nodes
 from tests.orchestration.qemu_host import create, do, ended, until

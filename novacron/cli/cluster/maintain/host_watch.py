@@ -130,7 +130,7 @@ class HostWatch:
 
         if why := self.wait_for(why_silent, self._limit_seconds):
             raise OutcomeUnknownError(
-                f"lost track of {task_title(task)}",
+                f"lost track of task {task['id'][:8]} ({task_title(task)})",
                 why=why,
                 remedy=f"check with `novacron nodes` that all nodes are up, and {RESUME}",
             )

@@ -45,6 +45,8 @@ LONG_POLL_SECONDS: Final = 15.0
 class RebalanceCluster(TaskArguments):
     KIND = "cluster.rebalance"
     TRAITS = Traits(
+        title="Rebalancing the cluster",
+        report="rebalance",
         resource=None,
         visible_to="no member",
         takes_slot=False,

@@ -11,6 +11,8 @@ class DrainOrUndrain(TaskArguments):
 class Drain(DrainOrUndrain):
     KIND = "node.drain"
     TRAITS = Traits(
+        title="Draining {}",
+        report="drain",
         resource=None,
         visible_to="no member",
         takes_slot=False,
@@ -27,6 +29,8 @@ class Drain(DrainOrUndrain):
 class Undrain(DrainOrUndrain):
     KIND = "node.undrain"
     TRAITS = Traits(
+        title="Undraining {}",
+        report="undrain",
         resource=None,
         visible_to="no member",
         takes_slot=False,

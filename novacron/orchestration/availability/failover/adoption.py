@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 class AdoptTask(TaskArguments):
     KIND = "vm.adopt"
     TRAITS = Traits(
+        title="Adopting {} from its pool",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,

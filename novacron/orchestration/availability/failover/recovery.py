@@ -72,6 +72,8 @@ DEBOUNCE_SECONDS: Final = 0.5
 class RecoverTask(TaskArguments):
     KIND = "vm.recover"
     TRAITS = Traits(
+        title="Recovering {} from a lost host",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,
@@ -100,6 +102,8 @@ class RecoverTask(TaskArguments):
 class ForgetTask(TaskArguments):
     KIND = "vm.forget"
     TRAITS = Traits(
+        title="Forgetting {} on a lost host",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=True,

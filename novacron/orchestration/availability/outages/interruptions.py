@@ -81,7 +81,7 @@ class Interruptions:
 
 def _interrupted_error(task: Task, why: str) -> VmUnavailableError:
     return VmUnavailableError(
-        f"{task.kind} of {task.subject} was cancelled, because the VM has to leave its host",
+        f"{task.title} was cancelled, because the VM has to leave its host",
         why=why,
         remedy="run the operation again once the VM runs on another node",
     )

@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 class CloneReplicaTask(TaskArguments):
     KIND = "replica.clone"
     TRAITS = Traits(
+        title="Creating {} from a replica",
+        report="plain",
         resource=Resource("vm", id_at="clone_id", makes="vm"),
         visible_to="project",
         takes_slot=True,

@@ -64,12 +64,12 @@ class Calls:
                 changed_at = trio.current_time()
             elif trio.current_time() - changed_at > STALL_SECONDS:
                 raise VmUnresponsiveError(
-                    f"{task['kind']} of {task['subject']} made no progress for {STALL_SECONDS:g} s",
+                    f"{task['title']} made no progress for {STALL_SECONDS:g} s",
                     why=task["progress"]["text"] or task["state"],
                     remedy="see `novacron task list` for what it waits for",
                 )
         if task["state"] != "done":
-            cancelled = {"what": f"{task['kind']} was cancelled", "code": "task.cancelled"}
+            cancelled = {"what": f"{task['title']} was cancelled", "code": "task.cancelled"}
             blank = {"why": "", "remedy": "", "key": "", "status": 409}
             raise error_from_problem({**blank, **cancelled, **(task["error"] or {})})
         return task["result"]

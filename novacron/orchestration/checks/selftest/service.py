@@ -41,6 +41,8 @@ CLEANUP_ATTEMPTS: Final = 5
 class ClusterTestTask(TaskArguments):
     KIND = "cluster.test"
     TRAITS = Traits(
+        title="Testing the cluster",
+        report="cluster test",
         resource=None,
         visible_to="no member",
         takes_slot=False,

@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 class CancelTask(TaskArguments):
     KIND = "source.cancel"
     TRAITS = Traits(
+        title="Cancelling the import of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project except default",
         takes_slot=False,

@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 class MoveToPoolTask(TaskArguments):
     KIND = "source.move"
     TRAITS = Traits(
+        title="Moving the imported disks of {} to their pool",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project except default",
         takes_slot=False,

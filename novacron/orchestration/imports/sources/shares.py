@@ -18,6 +18,7 @@ from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.vms.live_copies.imports import ImportCopies
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import ENDED, Task, check_done
+from novacron.tasks.requesters import Requester, acting_for
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 
@@ -35,6 +36,7 @@ class Share(PeerMessage):
     request: ImportFromSource
     vm: WaveVm
     caller: str
+    requester: Requester | None = None
     version: int | None = None
     """That of the task as last seen, to wait for a change; None to begin it if there is none."""
 
@@ -84,7 +86,13 @@ class Shares:
 
         async def read(seen: responses.Task | None) -> responses.Task:
             version = seen["version"] if seen else None
-            share = Share(request=request, vm=vm, caller=wave.task.caller, version=version)
+            share = Share(
+                request=request,
+                vm=vm,
+                caller=wave.task.caller,
+                requester=wave.task.requester,
+                version=version,
+            )
             view = cast("responses.Task", (await RUN.call(self._peers, vm.node, share)).task)
             if (step := view["progress"])["text"]:
                 report(step["text"], step["done"], step["total"], step["unit"])
@@ -150,9 +158,10 @@ class Shares:
             if (task := self._task_of(share.vm.id)) is None:
                 vm = share.vm.model_copy(update={"node": ""})
                 arguments = WaveTask(request=share.request, vms=(vm,))
-                task = await self._tasks.enqueue(
-                    arguments, share.request.source, caller=share.caller, resumes=True
-                )
+                with acting_for(share.caller, share.requester):
+                    task = await self._tasks.enqueue(
+                        arguments, share.request.source, caller=share.caller, resumes=True
+                    )
         if share.version is None:
             return ShareView(task={**self._tasks.view(task.id)})
         return ShareView(task={**await self._tasks.watch(task.id, share.version, POLL_SECONDS)})

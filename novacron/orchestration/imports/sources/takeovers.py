@@ -48,6 +48,8 @@ if TYPE_CHECKING:
 class TakeTask(TaskArguments):
     KIND = "source.take"
     TRAITS = Traits(
+        title="Taking {} over from its source",
+        report="plain",
         resource=Resource("vm", id_at="id", makes="vm"),
         visible_to="project except default",
         takes_slot=False,

@@ -34,6 +34,8 @@ class WaveVm(Stored):
 class WaveTask(TaskArguments):
     KIND = "source.import"
     TRAITS = Traits(
+        title="Importing VMs from source {}",
+        report="import",
         resource=None,
         visible_to="project except default",
         takes_slot=False,

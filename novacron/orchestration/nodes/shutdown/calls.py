@@ -13,6 +13,8 @@ from novacron.units import VmId
 class ShutdownTask(TaskArguments):
     KIND = "cluster.shutdown"
     TRAITS = Traits(
+        title="Shutting down the cluster",
+        report="shutdown",
         resource=None,
         visible_to="no member",
         takes_slot=False,

@@ -24,6 +24,8 @@ RETRY_SECONDS: Final = 1.0
 class StopStep(Step):
     KIND = "site.step.stop"
     TRAITS = Traits(
+        title="Shutting down {} for a switch",
+        report="plain",
         resource=Resource("vm", id_at="vm", makes=None),
         visible_to="no member",
         takes_slot=False,
@@ -50,6 +52,8 @@ class StopStep(Step):
 class RoundStep(Step):
     KIND = "site.step.round"
     TRAITS = Traits(
+        title="Sending a round of {} for a switch",
+        report="plain",
         resource=Resource("vm", id_at="vm", makes=None),
         visible_to="no member",
         takes_slot=False,

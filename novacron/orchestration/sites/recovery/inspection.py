@@ -51,6 +51,8 @@ INSPECT_SECONDS: Final = 300.0
 class TrialStep(Step):
     KIND = "site.step.test"
     TRAITS = Traits(
+        title="Booting the copy of {} for a test",
+        report="plain",
         resource=None,
         visible_to="no member",
         takes_slot=False,

@@ -42,6 +42,8 @@ RESTORES_AT_ONCE: Final = 4
 class InstallStep(Step):
     KIND = "site.step.install"
     TRAITS = Traits(
+        title="Creating {} from its copy",
+        report="plain",
         resource=Resource("vm", id_at="vm", makes="vm"),
         visible_to="no member",
         takes_slot=False,

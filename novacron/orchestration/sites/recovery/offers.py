@@ -32,6 +32,8 @@ MAX_SWITCHES: Final = 4
 class TakeTask(TaskArguments):
     KIND = "site.take"
     TRAITS = Traits(
+        title="Taking over {}",
+        report="site recovery",
         resource=None,
         visible_to="project except default",
         takes_slot=False,

@@ -35,6 +35,8 @@ from novacron.vm.errors import VmConflictError, VmInvalidError
 class PromoteTask(TaskArguments):
     KIND = "site.promote"
     TRAITS = Traits(
+        title="Promoting {}",
+        report="site recovery",
         resource=None,
         visible_to="project except default",
         takes_slot=False,

@@ -56,6 +56,8 @@ Seed = Callable[[Vm, Primary], Awaitable[None]]
 class RetireTask(TaskArguments):
     KIND = "site.step.retire"
     TRAITS = Traits(
+        title="Retiring {} for its VM at another site",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="no member",
         takes_slot=True,

@@ -22,6 +22,7 @@ from novacron.orchestration.sites.recovery.requests import TrySiteCopies
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import ENDED, Task, TaskArguments, UndoStep, check_done
+from novacron.tasks.requesters import Requester, acting_for
 from novacron.tasks.traits import Traits
 from novacron.units import VmId
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnresponsiveError
@@ -47,6 +48,8 @@ class Step(TaskArguments):
 class TrialTask(TaskArguments):
     KIND = "site.test"
     TRAITS = Traits(
+        title="Testing {}",
+        report="site test",
         resource=None,
         visible_to="project except default",
         takes_slot=False,
@@ -68,6 +71,7 @@ class Begin(PeerMessage):
     kind: str
     arguments: dict[str, Any]
     caller: str
+    requester: Requester | None = None
 
 
 class OfTask(PeerMessage):
@@ -147,7 +151,12 @@ class NodeSteps:
 
     async def begin(self, task: TaskContext, node: Node, step: Step) -> Running:
         arguments = step.model_dump(mode="json")
-        request = Begin(kind=step.KIND, arguments=arguments, caller=task.task.caller)
+        request = Begin(
+            kind=step.KIND,
+            arguments=arguments,
+            caller=task.task.caller,
+            requester=task.task.requester,
+        )
         return Running(node, (await self.call(node.id, BEGIN, self._begin, request)).task)
 
     async def run(self, task: TaskContext, node: Node, step: Step) -> dict[str, Any]:
@@ -240,7 +249,8 @@ class NodeSteps:
                 remedy="wait for it, or cancel it: novacron task list",
             )
         holds = [step.vm] if step.TRAITS.holds else []
-        task = await self._tasks.enqueue(step, step.name, caller=request.caller, holds=holds)
+        with acting_for(request.caller, request.requester):
+            task = await self._tasks.enqueue(step, step.name, caller=request.caller, holds=holds)
         return OfTask(task=task.id)
 
     async def _watch(self, node: str, request: OfTask) -> StepState:

@@ -63,6 +63,8 @@ ROUNDS_AT_ONCE: Final = 4
 class SwitchTask(TaskArguments):
     KIND = "site.switch"
     TRAITS = Traits(
+        title="Switching {}",
+        report="site recovery",
         resource=None,
         visible_to="project except default",
         takes_slot=False,

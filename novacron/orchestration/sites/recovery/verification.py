@@ -25,6 +25,8 @@ DAMAGED = Counter(
 class VerifyRound(TaskArguments):
     KIND = "site.verify"
     TRAITS = Traits(
+        title="Verifying a copy of {}",
+        report="plain",
         resource=None,
         visible_to="project except default",
         takes_slot=False,

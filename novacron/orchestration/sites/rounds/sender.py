@@ -73,6 +73,8 @@ class SentRound(Record):
 class Untrack(TaskArguments):
     KIND = "site.untrack"
     TRAITS = Traits(
+        title="Ending change tracking for copies of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project except default",
         takes_slot=True,

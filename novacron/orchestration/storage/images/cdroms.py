@@ -27,6 +27,8 @@ from novacron.vm.spec import Disk, Hardware, Image, Vm
 class ChangeCdromTask(TaskArguments):
     KIND = "vm.cdrom.change"
     TRAITS = Traits(
+        title="Changing an ISO of {}",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         takes_slot=False,

@@ -38,6 +38,8 @@ from novacron.vm.versions import TEMPLATE_SPEC_VERSION
 class CreateImageTask(NewImage):
     KIND = "image.create"
     TRAITS = Traits(
+        title="Creating image {} from a VM",
+        report="plain",
         resource=Resource("image", id_at="", makes="image"),
         visible_to="project",
         takes_slot=True,

@@ -76,6 +76,8 @@ class _Upload(Stored):
 class ImportTask(NewImage):
     KIND = "image.import"
     TRAITS = Traits(
+        title="Importing image {}",
+        report="plain",
         resource=Resource("image", id_at="", makes="image"),
         visible_to="project",
         takes_slot=True,
@@ -91,6 +93,8 @@ class ImportTask(NewImage):
 class FetchTask(NewImage):
     KIND = "image.fetch"
     TRAITS = Traits(
+        title="Downloading image {}",
+        report="plain",
         resource=Resource("image", id_at="", makes="image"),
         visible_to="project",
         takes_slot=True,

@@ -52,6 +52,8 @@ Images = Mapping[str, Image]
 class RebuildTask(CostlyTask):
     KIND = "vm.rebuild"
     TRAITS = Traits(
+        title="Rebuilding {} from an image",
+        report="plain",
         resource=Resource("vm", id_at="id", makes=None),
         visible_to="project",
         # It may wait for the task that receives its image.

@@ -1,13 +1,11 @@
 """The traffic of real QEMUs is counted at their taps, without a guest agent."""
 
-import re
 import socket
 from unittest.mock import AsyncMock
 
 import pytest
 
 from novacron import observe
-from novacron.api.web.files import PAGE
 from novacron.orchestration.frame.requests import EditVm
 from novacron.vm.devices import tap_records
 from novacron.vm.errors import VmUnresponsiveError
@@ -72,13 +70,3 @@ def test_the_agent_counts_everything_unless_all_taps_are_known(tmp_path):
     )
     assert len(tap_records.find(tmp_path / "run/id", [user, lan])) == 1
     assert tap_records.find(tmp_path / "run/id", [lan, bridge]) == ()
-
-
-async def test_the_web_page_has_words_for_every_kind_of_task(host):
-    source = (PAGE / "parts/event-sentences.js").read_text()
-    async with host.running() as parts:
-        for feature in parts.node["orchestration"].features.values():
-            await feature.use()
-        assert set(re.findall(r'^  "([a-z_.]+)": "', source, re.MULTILINE)) == set(
-            parts.tasks._handlers
-        )

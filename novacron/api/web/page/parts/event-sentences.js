@@ -1,102 +1,20 @@
 // Turns the nodes' events into sentences, and leaves out those that tell nothing new.
 //
-// The feed exists to wake its readers: it repeats a task's state at each step, and has an empty
-// event for each change of a record.
+// The feed exists to wake its readers: it has an empty event for each change of a record, and
+// earlier releases repeat a task's state at each step.
 
 import { isCrash } from "./format.js";
-import { FAILURE_FIELDS } from "./notices.js";
 import { shortName } from "./projects.js";
+import { taskTitle } from "./task-table.js";
 
-/** What each kind of task does to its subject, `%`. Between sites, that may be "copies of main" or "VMs to dr". */
-const TASKS = {
-  "backup.apply": "Applying restored disks to %",
-  "backup.attach": "Attaching a backup to %",
-  "backup.cleanup": "Ending the backup of %",
-  "backup.create": "Backing up %",
-  "backup.delete": "Deleting backup %",
-  "backup.detach": "Detaching a backup from %",
-  "backup.expire": "Deleting the expired backups of schedule %",
-  "backup.plug": "Plugging a backup's disks into %",
-  "backup.prepare": "Preparing the backup of %",
-  "backup.prune": "Freeing space in backup target %",
-  "backup.release": "Ending the tracking of changes for backups of %",
-  "backup.remove": "Deleting a backup of %",
-  "backup.replace": "Replacing % with its backup",
-  "backup.restore": "Restoring % from a backup",
-  "backup.restore_all": "Restoring all VMs from backup target %",
-  "backup.restore_live": "Restoring % live from a backup",
-  "backup.unlock": "Unlocking backup target %",
-  "backup.verify": "Verifying backups (%)",
-  "cluster.rebalance": "Rebalancing the cluster",
-  "cluster.scrub": "Erasing unencrypted secrets from etcd's files on %",
-  "cluster.shutdown": "Shutting down the cluster",
-  "cluster.test": "Testing the cluster",
-  "image.create": "Creating image % from a VM",
-  "image.fetch": "Downloading image %",
-  "image.import": "Importing image %",
-  "ml.train": "Training model %",
-  "node.drain": "Draining %",
-  "node.undrain": "Undraining %",
-  "replica.clone": "Creating % from a replica",
-  "site.arrive": "Receiving % from another site",
-  "site.cleanup": "Ending a round of %",
-  "site.prepare": "Beginning a round of %",
-  "site.promote": "Promoting %",
-  "site.step.install": "Creating % from its copy",
-  "site.step.retire": "Retiring % in favour of its VM at another site",
-  "site.step.round": "Sending a round of % for a switch",
-  "site.step.stop": "Shutting down % for a switch",
-  "site.step.test": "Booting the copy of % for a test",
-  "site.switch": "Switching %",
-  "site.take": "Taking over %",
-  "site.test": "Testing %",
-  "site.untrack": "Ending the tracking of changes for copies of %",
-  "site.verify": "Verifying a round of %",
-  "source.move": "Moving the imported disks of % to their pool",
-  "source.cancel": "Cancelling the import of %",
-  "source.import": "Importing %",
-  "source.take": "Taking % over from its source",
-  "trash.purge": "Purging a trash entry of %",
-  "trash.restore": "Restoring a trash entry of %",
-  "vm.arrive": "Receiving %",
-  "vm.cdrom.change": "Changing an ISO of %",
-  "vm.clean_up": "Removing unused files of %",
-  "vm.clone": "Creating % as a clone",
-  "vm.create": "Creating %",
-  "vm.delete": "Deleting %",
-  "vm.disk.add": "Adding a disk to %",
-  "vm.disk.limit": "Limiting a disk of %",
-  "vm.disk.move": "Moving a disk of %",
-  "vm.disk.remove": "Removing a disk from %",
-  "vm.disk.resize": "Growing a disk of %",
-  "vm.export": "Exporting %",
-  "vm.export.cleanup": "Ending the export of %",
-  "vm.export.prepare": "Preparing the export of %",
-  "vm.fetch": "Fetching images and creating %",
-  "vm.firmware.change": "Changing the firmware of %",
-  "vm.adopt": "Adopting %",
-  "vm.forget": "Forgetting %",
-  "vm.import": "Importing %",
-  "vm.import.foreign": "Importing %",
-  "vm.grow": "Growing %",
-  "vm.merge": "Committing overlays of %",
-  "vm.migrate": "Migrating %",
-  "vm.nic.add": "Adding a NIC to %",
-  "vm.nic.remove": "Removing a NIC from %",
-  "vm.rebuild": "Rebuilding %",
-  "vm.recover": "Recovering %",
-  "vm.restart": "Restarting %",
-  "vm.restore": "Restoring a snapshot of %",
-  "vm.settle": "Resolving the interrupted migration of %",
-  "vm.snapshot": "Taking a snapshot of %",
-  "vm.snapshot.delete": "Deleting a snapshot of %",
-  "vm.start": "Starting %",
-  "vm.stop": "Stopping %",
+const TASK_ENDINGS = {
+  waiting: ["is waiting"],
+  running: ["has begun", "busy"],
+  done: ["succeeded", "good"],
+  "done with warnings": ["ended with warnings", "warn"],
+  failed: ["failed", "bad"],
+  cancelled: ["was cancelled"],
 };
-
-const TASK_STATES = { waiting: "is waiting", running: "has begun", done: "succeeded", failed: "failed", cancelled: "was cancelled" };
-/** Steps of other work, which recur with every round, backup or export. Only their failure is news. */
-const ROUTINE_TASKS = ["site.prepare", "site.cleanup", "backup.prepare", "backup.cleanup", "vm.export.prepare", "vm.export.cleanup"];
 const SETTINGS = { cpus: "vCPUs", memory_bytes: "memory", max_cpus: "maximum vCPUs", max_memory_bytes: "maximum memory", on_node_loss: "fail-over", replicate_seconds: "replication" };
 
 const because = (why) => (why ? `: ${why.replace(/\.$/, "")}` : "");
@@ -104,13 +22,10 @@ const because = (why) => (why ? `: ${why.replace(/\.$/, "")}` : "");
 // Each function below returns `{text, tone, topic}`. A sentence is dropped if it was also the last
 // one of its topic; without a topic it always counts.
 
-function aboutTask({ data: { task, state }, node }, name) {
-  if (ROUTINE_TASKS.includes(task) && state !== "failed") return null;
-  // A task without a subject, such as a drain, is about its node.
-  const doing = (TASKS[task] ?? `The task ${task} (%)`).replace("%", () => name || node);
-  // The event does not tell whether parts have failed, or whether it was a dry run.
-  if (state === "done" && FAILURE_FIELDS[task]) return { text: `${doing} has ended` };
-  return { text: `${doing} ${TASK_STATES[state] ?? state}`, tone: { failed: "bad", done: "good", running: "busy" }[state] };
+function aboutTask({ task: { title, outcome, routine }, name }) {
+  if (routine && outcome !== "failed") return null;
+  const [ending, tone] = TASK_ENDINGS[outcome] ?? ["has ended"];
+  return { text: `${taskTitle({ title, subject: name })} ${ending}`, tone };
 }
 
 function aboutState({ state, why, taken_from, migrated_to }, name) {

@@ -6,9 +6,10 @@ import { h } from "./dom.js";
 import { count, dateTime, parseInterval, someOf } from "./format.js";
 import { checkbox, field, openForm, select, showResult } from "./forms.js";
 import { copyField } from "./host-commands.js";
-import { rebalancePlan, shutdownPlan, shutdownResult } from "./host-plans.js";
+import { rebalancePlan, shutdownPlan } from "./host-plans.js";
 import { manualLink } from "./manual.js";
 import { openNotification, waitForTask } from "./notices.js";
+import { fullReport } from "./task-reports.js";
 import { note, warning } from "./widgets.js";
 
 const TOKEN_LIFETIMES = [["600", "10 minutes"], ["3600", "1 hour"], ["86400", "1 day"]];
@@ -65,7 +66,7 @@ export function openShutdown() {
     async submit(request) {
       const response = await post("/cluster/shutdown", request);
       // No node will be left to ask for the result. The task's notification reports any failure.
-      const show = ({ state, result }) => state === "done" && showResult("Cluster shutdown", shutdownResult(result));
+      const show = (task) => task.state === "done" && showResult("Cluster shutdown", fullReport(task));
       waitForTask(response.task).then(show, () => {});
       return response;
     },

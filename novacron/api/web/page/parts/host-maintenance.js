@@ -9,7 +9,7 @@ import { undrainButton } from "./host-actions.js";
 import { checkCluster, CLAIM } from "./host-checks.js";
 import { drainPlan, leftByDrain } from "./host-plans.js";
 import { manualLink } from "./manual.js";
-import { progress } from "./notices.js";
+import { progressBar } from "./notices.js";
 import { actionButton, badge, card, errorBanner, facts, link, note, row, warning } from "./widgets.js";
 
 const failuresOf = (checks) => checks.filter((check) => check.state === "failed");
@@ -57,7 +57,7 @@ function openMaintenanceDrain({ node_id: id, name, cordoned, reason }) {
 }
 
 const sentence = (...text) => h("p", {}, text);
-const taskProgress = (task) => h("div", {}, link(task.kind === "node.drain" ? "Draining" : "Undraining", "tasks", task.id), progress(task));
+const taskProgress = (task) => h("div", {}, link(task.kind === "node.drain" ? "Draining" : "Undraining", "tasks", task.id), progressBar(task));
 
 function drainStep(node, { checks, host }) {
   if (!host.vms) return sentence(`${node.name} does not respond.`);

@@ -1,7 +1,7 @@
-// The plans of a drain, a rebalancing and a shutdown, and what these tasks have done.
+// The plans of a drain, a rebalancing and a shutdown.
 
 import { h } from "./dom.js";
-import { bytes, count, duration, percent, someOf } from "./format.js";
+import { bytes, duration, percent, someOf } from "./format.js";
 import { table } from "./table.js";
 import { badge, note, warning } from "./widgets.js";
 
@@ -95,35 +95,3 @@ export const shutdownPlan = ({ vms, nodes, unreachable }) => [
   firstRows(SHUTDOWN_COLUMNS, vms, "No VM is running."),
   h("p", {}, `Then ${nodes.length === 1 ? "this node stops" : "these nodes stop"}: ${someOf(nodes.toSorted())}.`),
 ];
-
-const GUEST_COLUMNS = [
-  { title: "VM", value: (vm) => vm.name },
-  { title: "Node", value: (vm) => vm.node },
-  { title: "Result", long: true, cell: (vm) => [vm.result.replaceAll("_", " "), note(vm.why)] },
-];
-
-export function shutdownResult({ vms, nodes, unreachable, failed }) {
-  const next = nodes.length
-    ? `Not stopped: ${someOf(failed)}. Shut their hosts down.`
-    : "A guest is still running, so no node was stopped. Shut down again with more time or with power-off, or choose Cancel shutdown to start the other VMs again.";
-  // The node that runs the task is listed last, and stops only after it has answered.
-  const [stopped, last] = [nodes.slice(0, -1), nodes.at(-1)];
-  return [
-    failed.length > 0 && warning(next),
-    last && h("p", {}, stopped.length > 0 && `Stopped ${someOf(stopped)}. `, `${last} stops last, within seconds. Then the hosts can be powered off.`),
-    leftOutWarnings(unreachable),
-    firstRows(GUEST_COLUMNS, vms.toSorted((a, b) => Boolean(b.why) - Boolean(a.why)), "No VM was running."),
-  ];
-}
-
-const migrated = (verb, names) => h("p", {}, names.length ? `${verb} ${count(names.length, "VM")}: ${someOf(names)}.` : "No VM was migrated.");
-
-const RESULTS = {
-  "node.drain": ({ moved = [], gateways }) => [migrated("Migrated", moved), gateways?.map(gatewayNote)],
-  "node.undrain": ({ returned }) => returned && migrated("Migrated back", returned),
-  "cluster.rebalance": (result) => rebalancePlan(result, "No VM was migrated."),
-  "cluster.shutdown": shutdownResult,
-};
-
-/** Render the result of a finished task on hosts; nothing for other tasks. */
-export const hostTaskResult = ({ kind, state, result }) => state === "done" && result && RESULTS[kind]?.(result);

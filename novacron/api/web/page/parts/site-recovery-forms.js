@@ -9,7 +9,7 @@ import { waitForTask } from "./notices.js";
 import { projectOf } from "./projects.js";
 import { sitePath } from "./site-pairing-forms.js";
 import { mapFields, projectField, vmsField } from "./site-protection-forms.js";
-import { report } from "./site-reports.js";
+import { reportItems, reportRemarks } from "./task-reports.js";
 import { copyRoute } from "./site-status.js";
 import { note, warning } from "./widgets.js";
 
@@ -71,8 +71,8 @@ export async function testCopies(subject) {
 function promotionPlan(task, { site, force }) {
   const { vms, notes } = task.result;
   const promoted = vms.filter((vm) => vm.state === "running" || vm.state === "stopped");
-  const lost = ({ copied_at: at }) => (at ? [dateTime(at), note(`The last ${duration(Math.max(1, Math.round(task.finished_at - at)))}`)] : "–");
-  const table = report(task, { title: "Loses all writes since", wraps: true, cell: lost });
+  const lost = ({ time: at }) => (at ? [dateTime(at), note(`The last ${duration(Math.max(1, Math.round(task.finished_at - at)))}`)] : "–");
+  const table = [reportItems(task.report, { title: "Loses all writes since", wraps: true, cell: lost }), reportRemarks(task.report)];
   if (notes.some((text) => text.endsWith("needs --force")) && !force) {
     return { content: [table, h("p", { class: "banner bad" }, `Site ${site} still responds. Switch the VMs there, which loses nothing, or select Force.`)] };
   }
@@ -102,7 +102,7 @@ function switchPlan(task) {
   const verdict = failed.length
     ? h("p", { class: "banner bad" }, "A switch takes all VMs or none. Fix what fails, or leave those VMs out.")
     : warning(`${count(vms.length, "VM")} will be down from the shutdown here until the start there. No write is lost. The disks here move to the trash.`);
-  return { content: [report(task), verdict], isReady: !failed.length };
+  return { content: [reportItems(task.report), reportRemarks(task.report), verdict], isReady: !failed.length };
 }
 
 /** Open the dialog that switches the VM of `copy`, or else VMs that the user chooses among `sent`. */

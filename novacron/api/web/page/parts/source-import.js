@@ -8,11 +8,12 @@ import { bitRate, bytes, count, parseBitRate, parseInterval, rate, sortByName } 
 import { checkbox, field, openForm, openOnce, openPlannedForm, pair, select, showResult, sizeField } from "./forms.js";
 import { withCommands } from "./manual.js";
 import { networkChoices } from "./network-forms.js";
-import { bulletBanner, omissions, waitForTask } from "./notices.js";
+import { waitForTask } from "./notices.js";
 import { poolChoices } from "./pool-choices.js";
 import { defaultPool, shortName, targetProject } from "./projects.js";
 import { trialNetwork } from "./trial-network.js";
 import { plannedFacts } from "./vm-import.js";
+import { bulletBanner, omissions } from "./task-reports.js";
 import { actionButton, card, errorBanner, facts, note, row, warning } from "./widgets.js";
 
 // No network has this name.

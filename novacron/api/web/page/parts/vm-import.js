@@ -6,11 +6,11 @@ import { withoutZeros } from "./extents.js";
 import { bytes } from "./format.js";
 import { field, nameField, openForm, pair, readFormValues, select, sizeField } from "./forms.js";
 import { networkChoices } from "./network-forms.js";
-import { omissions } from "./notices.js";
 import { poolChoices } from "./pool-choices.js";
 import { defaultPool, shortName, targetProject } from "./projects.js";
 import { buildTar, listTar } from "./tar.js";
 import { defaultNetwork } from "./vm-defaults.js";
+import { omissions } from "./task-reports.js";
 import { button, errorBanner, facts, row, usageBar } from "./widgets.js";
 
 const MAX_DESCRIPTOR_BYTES = 768 * 1024;

@@ -6,7 +6,6 @@ import { h } from "../parts/dom.js";
 import { Chronicle } from "../parts/event-sentences.js";
 import { dateTime } from "../parts/format.js";
 import { withCommands } from "../parts/manual.js";
-import { FAILURE_FIELDS } from "../parts/notices.js";
 import { Listing } from "../parts/table.js";
 import { link, warning } from "../parts/widgets.js";
 
@@ -24,7 +23,7 @@ const FILTERS = [
 
 const sentenceCell = (event) => [
   h("span", { class: `badge ${event.tone ?? ""}` }, withCommands(event.sentence)),
-  event.kind === "task" && (isProblem(event) || FAILURE_FIELDS[event.data.task]) && [" ", link(isProblem(event) ? "See why" : "See the result", "tasks", event.subject)],
+  event.kind === "task" && [" ", link(isProblem(event) ? "See why" : "See the task", "tasks", event.subject)],
 ];
 
 const COLUMNS = [

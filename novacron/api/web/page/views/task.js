@@ -1,12 +1,28 @@
-// Detail view of a task, with the report of a test, switch, promotion, drain, rebalancing or shutdown.
+// One task: what, who and where, its report and its steps.
 
 import { call, path } from "../parts/api.js";
-import { dateTime, duration } from "../parts/format.js";
-import { hostTaskResult } from "../parts/host-plans.js";
-import { cancelTask, isActive, progress, taskState } from "../parts/notices.js";
-import { isMember } from "../parts/projects.js";
-import { hasReport, report, SITE_TASKS } from "../parts/site-reports.js";
-import { actionButton, badge, card, facts, heading, note } from "../parts/widgets.js";
+import { h } from "../parts/dom.js";
+import { count, dateTime, duration } from "../parts/format.js";
+import { cancelTask, isActive, progressBar } from "../parts/notices.js";
+import { isMember, shortName } from "../parts/projects.js";
+import { table } from "../parts/table.js";
+import { fullReport, outcomeBadge } from "../parts/task-reports.js";
+import { durationSeconds, taskTitle } from "../parts/task-table.js";
+import { actionButton, card, facts, failure, heading, link, note } from "../parts/widgets.js";
+
+function subject({ resource, subject: name }) {
+  return resource?.kind === "vm" && resource.id ? link(shortName(resource.name), "machines", resource.id) : shortName(name);
+}
+
+function steps(task) {
+  const unfinished = isActive(task) ? "still running" : "interrupted";
+  const columns = [
+    { title: "Step", long: true, cell: (step) => [note(step.omitted_before > 0 && `After ${count(step.omitted_before, "more step")}:`), step.text] },
+    { title: "Began", minor: true, figures: true, cell: (step) => dateTime(step.started_at) },
+    { title: "Duration", minor: true, figures: true, cell: (step) => (step.finished_at ? duration(durationSeconds(step)) : unfinished) },
+  ];
+  return task.steps.length > 0 && [h("h2", {}, "Steps"), table(columns, task.steps.map((step, id) => ({ ...step, id })), "")];
+}
 
 export default (id) => ({
   title: "Task",
@@ -17,18 +33,22 @@ export default (id) => ({
     return task;
   },
   render: (task) => [
-    heading([`Task ${task.kind}`, badge(taskState(task)), note(SITE_TASKS[task.kind])], isActive(task) && actionButton("Cancel task", () => cancelTask(task))),
+    heading([taskTitle(task), outcomeBadge(task)], isActive(task) && actionButton("Cancel task", () => cancelTask(task))),
     card(
       "Task",
       facts({
-        Subject: task.subject,
+        Subject: subject(task),
+        "Started by": task.started_by,
+        Node: task.node && (isMember() ? task.node : link(task.node, "overview", task.node)),
         Created: dateTime(task.created_at),
-        Duration: task.finished_at && duration(task.finished_at - task.created_at),
-        "Dry run": task.result?.dry_run && "Nothing was changed",
-        [isActive(task) ? "Progress" : "Result"]: !hasReport(task) && progress(task),
+        Duration: task.finished_at && duration(durationSeconds(task)),
+        Attempts: task.attempts > 1 && task.attempts,
+        Progress: isActive(task) && progressBar(task),
+        Id: task.id,
       }),
     ),
-    hasReport(task) && report(task),
-    hostTaskResult(task),
+    task.error && h("p", { class: "banner bad" }, failure(task.error)),
+    task.report && fullReport(task),
+    steps(task),
   ],
 });
