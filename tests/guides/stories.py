@@ -272,7 +272,7 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         "Remove the source": [_until("source list", r"root@kvm1 +0")],
     },
     "hardware.md": {
-        "Windows": [_delete_vms],
+        "Install Windows from an ISO": [_delete_vms],
         "novacron vm edit desk": ["novacron vm stop desk --force"],
     },
     "private-networks.md": {"1. Create the network": [_delete_vms]},
@@ -305,16 +305,16 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         ]
     },
     "backup-files.md": {
-        "Find a file": [
+        "1. Find a file": [
             "novacron vm exec web -- sh -c 'mkdir -p /mnt/etc/nginx/sites && cd /mnt/etc/nginx"
             " && echo worker_processes auto\\; >nginx.conf && echo listen 80\\; >sites/shop'",
             "novacron backup create web",
         ]
     },
     "apply.md": {
-        "Apply it": [_delete_vms, "novacron backup schedule nightly --delete"],
-        "Change a VM": [_edit("site.yaml", r"memory: 2G\n +tags: .*", "memory: 3G")],
-        "Delete what the file no longer lists": [_edit("site.yaml", r"  web:\n(    .*\n)+", "")],
+        "2. Apply it": [_delete_vms, "novacron backup schedule nightly --delete"],
+        "3. Change a VM": [_edit("site.yaml", r"memory: 2G\n +tags: .*", "memory: 3G")],
+        "4. Delete what the file no longer lists": [_edit("site.yaml", r"  web:\n(    .*\n)+", "")],
     },
     "teams.md": {"2. Create a project": [IMPORT]},
     "command-line.md": {"Remote clusters": ["novacron context use local"]},
@@ -349,7 +349,7 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         ],
     },
     "migration.md": {
-        "Migrating a VM": [_delete_vms, f"novacron vm create web {TINY} --pool local --on node-a"]
+        "Migrate it": [_delete_vms, f"novacron vm create web {TINY} --pool local --on node-a"]
     },
     "maintenance.md": {"One host by hand": [_add_desk]},
     "ceph.md": {
@@ -404,7 +404,7 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "virtual-machines.md": {"Connect": "needs a distribution's image, and a person"},
     "hardware.md": {
         "Microsoft's 2023 certificates": "needs a newer ovmf than Debian's",
-        "PCI passthrough": "needs physical devices",
+        "Pass a PCI device through": "needs physical devices",
     },
     "first-vm.md": {"3. Log in": "needs a distribution's image, and a person"},
     "shared-storage.md": {
