@@ -26,6 +26,6 @@ def sections(docs: Path) -> dict[str, list[str]]:
     """Return the pages under each heading of the index, as paths from *docs*."""
     _, *parts = re.split(r"^## (.*)$", (docs / INDEX).read_text("utf-8"), flags=re.MULTILINE)
     return {
-        heading: list(_listed(docs, INDEX, text))
+        heading: list(dict.fromkeys(_listed(docs, INDEX, text)))
         for heading, text in zip(parts[::2], parts[1::2], strict=True)
     }
