@@ -58,6 +58,6 @@ class ClusterAudit(_Paged):
     """Audit records of all nodes, newest first."""
 
     records: list[Object]
-    """As in `docs/guide/audit.md`, plus `node` and `node_id`, which the hash does not cover."""
+    """As in `docs/reference/audit.md`, plus `node` and `node_id`, which the hash does not cover."""
     damaged: Annotated[list[str], "Nodes that skipped corrupt audit records."]
     missing_nodes: MissingNodes

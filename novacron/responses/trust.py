@@ -146,7 +146,7 @@ class AnchorList(TypedDict):
 class AuditPage(TypedDict):
     """Records of the audit log, newest first."""
 
-    records: Annotated[list[Object], "Audit records; see `docs/guide/audit.md`."]
+    records: Annotated[list[Object], "Audit records; see `docs/reference/audit.md`."]
     next: int | None
     """Pass this as `before` to get the next page; null if there are no older records."""
     damaged: Annotated[int, "Number of lines skipped because their hash is invalid."]

@@ -75,7 +75,7 @@ def test_an_error_without_a_kind_is_found(source: str) -> None:
 
 
 def test_the_guide_lists_exactly_the_kinds() -> None:
-    listed = (ROOT / "docs/guide/api.md").read_text().split("The kinds are:")[1].split(".")[0]
+    listed = (ROOT / "docs/reference/api.md").read_text().split("The kinds are:")[1].split(".")[0]
     assert tuple(re.findall(r"`(\w+)`", listed)) == MISSING_KINDS
 
 

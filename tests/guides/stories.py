@@ -433,7 +433,6 @@ NOT_RUN: dict[str, dict[str, str]] = {
     },
     "guest-speed.md": {
         "Measure": "takes minutes; tests/guest/self_test_speed.py runs it",
-        "CPU": "needs KVM; tests/orchestration/scheduler/test_default_cpu.py renews a CPU",
         "CPU shares": "needs cgroups; tests/host/shares.py changes them on installed hosts",
         "NICs": "shows no output; tests/orchestration/vms/test_io_settings.py makes these changes",
     },

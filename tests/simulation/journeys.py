@@ -12,7 +12,7 @@ from tests.simulation.loads import INTERVAL_SECONDS
 
 PAUSE_SECONDS = 12 * INTERVAL_SECONDS
 RETURN_SECONDS = 72 * INTERVAL_SECONDS
-"""The hour and the six hours of docs/guide/balancing.md, which are for an interval of five minutes."""
+"""The hour and the six hours of docs/reference/balancing.md, which are for an interval of five minutes."""
 SKEW_SECONDS = 2.0
 JUMP_SECONDS = 25.0
 """The nodes count those times on their wall clocks, and no clock stays wrong for longer."""
