@@ -69,6 +69,28 @@ def test_a_cell_in_which_nobody_finishes_has_no_ratio():
     assert as_text({"cells": [cell]}).count("more than 60.0 s") == 2
 
 
+def migrated(downtimes_ms, cancelled=0):
+    contest = Contest([], 60, 0, patience=3)
+    for each in downtimes_ms:
+        contest.record(OURS, {"seconds": 2, "downtime_ms": each, "reported_downtime_ms": 1}, 60)
+    for _ in range(cancelled):
+        contest.record(OURS, CANCELLED, 60)
+    cell = {"link_gbps": 1, "guest": "idle", "filled_mib": 300, "writes_slower_than_link": True}
+    return cell | summarize(contest)
+
+
+def test_the_p99_of_a_hundred_downtimes_is_neither_their_median_nor_their_maximum():
+    cell = migrated([300, 200, *[50] * 98])
+    assert (cell["downtime_ms"], cell["downtime_p99_ms"]) == (50, 201)
+    assert "(P99 201 ms)" in as_text({"cells": [cell]})
+
+
+def test_fewer_than_a_hundred_finished_migrations_have_no_p99():
+    cell = migrated([50] * 99, cancelled=1)
+    assert cell["downtime_p99_ms"] is None
+    assert "P99" not in as_text({"cells": [cell]})
+
+
 THREADS = [
     ThreadTime("source", "node", EVENT_LOOP, 5),
     ThreadTime("source", "node", "nc-code-0", 1),

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from statistics import median
 from typing import Any
 
-from bench.harness import Figures
+from bench.harness import Figures, percentile
 from bench.vm.migration.contest import OURS, Contest
 from bench.vm.migration.qemu_vm import is_encrypted
 from bench.vm.migration.scale import link_name
@@ -31,6 +31,8 @@ FIGURES = (
 checks nothing and copies no disk, it lasts from the start of one process to the end of the other.
 The three parts of the downtime end with the mirrors, with QEMU's migration, and with the pause.
 """
+P99_DOWNTIMES = 100
+"""With fewer, the P99 would only be the maximum under another name."""
 REACH_TO_TLS, REACH_TO_CLEAR, REACH_DOWNTIME_MS = 0.8, 0.8, 40
 REACH_UNCAPPED_TO_CLEAR, REACH_DOWNTIME_TO_QEMU = 1.4, 2
 
@@ -43,7 +45,9 @@ def _medians(runs: Sequence[Figures]) -> dict[str, Any]:
             shown[key] = round(median(found), 3)
     finished = [one for one in runs if math.isfinite(one["seconds"])]
     each = {key: [round(one[key], 3) for one in finished] for key in ("seconds", "downtime_ms")}
-    return shown | {"n": len(runs), "each": each}
+    downtimes = each["downtime_ms"]
+    p99 = round(percentile(downtimes, 0.99), 3) if len(downtimes) >= P99_DOWNTIMES else None
+    return shown | {"downtime_p99_ms": p99, "n": len(runs), "each": each}
 
 
 def summarize(contest: Contest) -> dict[str, Any]:
@@ -103,6 +107,8 @@ def as_text(result: dict[str, Any]) -> str:
 
 def _figures_text(one: dict[str, Any]) -> str:
     text = f"n={one['n']} {one['seconds']:6.2f} s {one['downtime_ms']:5.0f} ms"
+    if one["downtime_p99_ms"] is not None:
+        text += f" (P99 {one['downtime_p99_ms']:.0f} ms)"
     if one["command_seconds"]:
         text += f" {one['command_seconds']:6.2f} s in all"
     if one["bytes"]:

@@ -18,7 +18,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         text += " (default: %(default)s)" if default else ""
         group.add_argument(flag, type=_positive, default=default, metavar=unit, help=text)
 
-    add_number(parser, "--runs", 3, "N", "migrations for each figure")
+    text = f"migrations for each figure; {report.P99_DOWNTIMES} also give the P99 of the downtime"
+    add_number(parser, "--runs", 3, "N", text)
     add_number(parser, "--memory", None, "MIB", "guest memory (default: 512; with --scale 4096)")
     add_number(parser, "--filled", None, "MIB", "guest memory to fill (default: about 60 %%)")
     add_number(parser, "--downtime-limit", 75, "MS", "for NovaCron and QEMU alike")
