@@ -27,7 +27,7 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Install system packages before the targets that need them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-nfs test-san test-guest test-host test-matrix simulate soak bench lint lint-provider provider format native-test fuzz docs docs-provider manual lock wheel wheel-client deb deb-client deb-opentofu deb-test-guest deb-file-reader repository clean
+.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-nfs test-san test-guest test-host test-matrix simulate soak bench lint lint-provider provider format native-test fuzz docs docs-provider manual lock version release wheel wheel-client deb deb-client deb-opentofu deb-test-guest deb-file-reader repository clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.14]'
@@ -194,6 +194,12 @@ lock: develop ## Resolve the lock files again after pyproject.toml changed; ARGS
 	@$(COMPILE) $(ARGS) --extra dev --group manual pyproject.toml -o requirements-dev.lock
 	@$(COMPILE) --extra build -c requirements-dev.lock --no-annotate pyproject.toml -o requirements.lock
 	@$(COMPILE) --group manual -c requirements-dev.lock --no-annotate -o requirements-manual.lock
+
+version: develop ## Begin the work on the next release, when its first change fails the version's test. ARGS=1.2.1-dev names it.
+	@exec $(BIN)/python -m tests.compat.version $(ARGS)
+
+release: docs ## Set a release's version everywhere, and record its surface and formats (as root): make release ARGS=1.2.0.
+	@exec $(BIN)/python -m tests.compat.record $(ARGS)
 
 wheel: install manual ## Build a wheel, with the manual, into dist/.
 	@$(PIP) wheel --quiet --no-deps --wheel-dir dist .

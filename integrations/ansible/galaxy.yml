@@ -1,7 +1,7 @@
 ---
 namespace: novacron
 name: cluster
-version: 0.2.0
+version: 0.3.0
 readme: README.md
 authors: [The NovaCron authors]
 description: Declare the VMs of a NovaCron cluster, list them as an inventory, and run tasks in them

@@ -6,7 +6,8 @@ PYTHON ?= python3
 PLATFORMS ?= linux_amd64 linux_arm64 darwin_amd64 darwin_arm64 windows_amd64
 MIRROR ?= $(ROOT)/dist/provider
 LICENCES ?= $(ROOT)/dist/provider-licences
-VERSION := $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' $(ROOT)/novacron/__init__.py)
+# Without the suffix -dev: OpenTofu would take such a version only from a configuration that names it.
+VERSION := $(shell sed -n 's/^__version__ = "\([0-9.]*\).*/\1/p' $(ROOT)/novacron/__init__.py)
 RELEASE := $(MIRROR)/novacron.internal/novacron/novacron/$(VERSION)
 
 # Every tool gets the same flags, so that they share one compilation of the dependencies.

@@ -123,11 +123,19 @@ def metrics() -> dict[str, Any]:
     }
 
 
+def import_product() -> list[str]:
+    """Import every module, and return their names."""
+    found = pkgutil.walk_packages(novacron.__path__, "novacron.")
+    return [
+        importlib.import_module(one.name).__name__
+        for one in found
+        if not _PROGRAMS.search(one.name)
+    ]
+
+
 def codes() -> list[str]:
     """What errors, and the problem documents made from them, are told apart by."""
-    for module in pkgutil.walk_packages(novacron.__path__, "novacron."):
-        if not _PROGRAMS.search(module.name):
-            importlib.import_module(module.name)
+    import_product()
 
     def below(kind: type[NovaCronError]) -> set[type[NovaCronError]]:
         return {kind}.union(*map(below, kind.__subclasses__()))

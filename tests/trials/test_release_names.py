@@ -7,6 +7,7 @@ import re
 import shlex
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -20,8 +21,18 @@ LAST_WITH_WRONG_LVM_BACKUPS = "5389b32c3^"
 
 def printed_by(commit: str, directory: Path) -> list[str]:
     require_commit(commit)
-    unpack = ["sh", "-c", 'git archive "$0" novacron | tar -x -C "$1"', commit, directory]
+    unpack = [
+        "sh",
+        "-c",
+        'git archive "$0" novacron pyproject.toml | tar -x -C "$1"',
+        commit,
+        directory,
+    ]
     subprocess.run(unpack, cwd=manual.CHECKOUT, check=True)
+    # As pip would write it. The first release asks for its version there.
+    version = tomllib.loads((directory / "pyproject.toml").read_text())["project"]["version"]
+    (installed := directory / f"novacron-{version}.dist-info").mkdir()
+    (installed / "METADATA").write_text(f"Name: novacron\nVersion: {version}\n")
     program = f'novacron() {{ {shlex.quote(sys.executable)} -m novacron "$@"; }}'
     return [
         subprocess.run(

@@ -5,12 +5,10 @@ from __future__ import annotations
 import json
 import shutil
 import socket
-import tomllib
 
 import pytest
 import yaml
 
-from guest.build import CHECKOUT
 from guest.node import running
 from tests.integration.node_process import PATIENT_BOOT
 from tests.integrations.ansible.controller import COLLECTION, Ansible
@@ -49,11 +47,6 @@ def apply(*, check_mode=False, fails=False, **arguments):
 def changes(result):
     assert result["changed"] == bool(result["changes"])
     return [(one["action"], one["name"], one["done"]) for one in result["changes"]]
-
-
-def test_the_collection_has_the_version_of_the_product():
-    version = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]["version"]
-    assert yaml.safe_load((COLLECTION / "galaxy.yml").read_text())["version"] == version
 
 
 @pytest.mark.parametrize(
