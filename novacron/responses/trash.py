@@ -35,6 +35,8 @@ class TrashEntry(TypedDict):
     used_bytes: Annotated[int | None, "Space used; null while the entry's pool is unavailable."]
     images: NotRequired[list[str]]
     """Ids of the image copies that it keeps from being deleted, except those that its VM still uses."""
+    deleted_by: NotRequired[str | None]
+    """Who deleted the VM, at `created_at`. Null for another `reason`, and if a release before 0.3.0 deleted it."""
 
 
 class TrashList(TypedDict):

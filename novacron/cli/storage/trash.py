@@ -28,11 +28,14 @@ from novacron.cli.vm.arguments import parse_full_name
 if TYPE_CHECKING:
     from novacron import responses
 
+_OPTIONAL_COLUMNS = ("kind", "contents", "used", "node", "expires")
+
 
 def list_trash_entries(args: argparse.Namespace) -> int:
     client = client_for(args)
     response = _fetch_trash_entries(client, args)
     short = shortener(client, [one["vm"] or "" for one in response["entries"]])
+    has_deleters = any(one.get("deleted_by") for one in response["entries"])
     rows = [
         [
             one["id"][:SHORT_ID_LENGTH],
@@ -44,12 +47,14 @@ def list_trash_entries(args: argparse.Namespace) -> int:
             None if one["used_bytes"] is None else format_size(one["used_bytes"]),
             format_time(one["created_at"]),
             format_time(one["expires_at"]),
+            *([one.get("deleted_by")] if has_deleters else []),
         ]
         for one in response["entries"]
     ]
-    heads = ("id", "vm", "node", "kind", "reason", "contents", "used", "displaced", "expires")
+    heads = ["id", "vm", "node", "kind", "reason", "contents", "used", "displaced", "expires"]
+    heads += ["deleted_by"] if has_deleters else []
     lines = [
-        table(heads, rows) if rows else "no entries in the trash",
+        table(heads, rows, optional=_OPTIONAL_COLUMNS) if rows else "no entries in the trash",
         *missing_notes(response, "trash entries"),
     ]
     return print_result(args, response, "\n".join(lines))
@@ -118,7 +123,7 @@ COMMANDS = [
         {"novacron trash list": "list the entries and their expiry"},
         Command(
             "list - List trash entries",
-            "List the entries of all nodes, or of the one given with --node.",
+            "List the entries of all nodes, or of the one given with --node. The entry of a deleted VM says\nwho deleted it, and under DISPLACED when.",
             {"novacron trash list --vm web": "the entries of one VM"},
             list_trash_entries,
             option("--vm VM", "the entries of the VM with this name or id"),

@@ -163,6 +163,7 @@ class Trash:
             "node": self._node_name,
             "used_bytes": None,
             "images": entry.held_images(),
+            "deleted_by": entry.deleted_by,
         }
         left = self._countdown.seconds_left.get(entry.id)
         if left is not None and self._counted_at is not None:

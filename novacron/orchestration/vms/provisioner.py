@@ -31,6 +31,7 @@ from novacron.record import Record
 from novacron.system import presence
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import UndoStep
+from novacron.tasks.requesters import describe_requester
 from novacron.tasks.rollback import Trashed
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import VmId
@@ -308,7 +309,8 @@ class VmProvisioner:
         with trio.CancelScope(shield=True):
             # Without an entry, nothing would ever free what is in the trash already.
             if to_trash or await self._trash.was_moved_late(vm):
-                trashed = await self._trash.add_vm(vm, DELETED)
+                by = describe_requester(context.task.caller, context.task.requester)
+                trashed = await self._trash.add_vm(vm, DELETED, deleted_by=by)
             else:
                 has_disks = any(entry.kind != "firmware" for entry in trash_entries_of_vm(vm))
                 trashed = await self._trash.add_entries_of(vm) if has_disks else []

@@ -7,9 +7,9 @@ an older node sees a normal snapshot. A deleted VM's record and directories beco
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
-from novacron.files.stored import Stored
+from novacron.files.stored import OMITTED_IF_EMPTY, Stored
 from novacron.orchestration.host.inventory import images_of
 from novacron.record import Record
 from novacron.vm.devices.firmware import firmware_of
@@ -36,6 +36,8 @@ class Folder(Stored):
     """The original path of each orphaned file in its pool."""
     displaced: Displaced | None = None
     """Set only for orphaned files."""
+    deleted_by: Annotated[str, OMITTED_IF_EMPTY] = ""
+    """Who deleted the VM. Its task says so too, but may be forgotten before the entry expires."""
 
 
 class TrashEntry(Record):
@@ -63,6 +65,11 @@ class TrashEntry(Record):
             return "rebuild"
         is_deleted = (self.displaced.reason, self.displaced.scope) == (DELETED, "state")
         return "delete" if is_deleted else self.displaced.reason
+
+    @property
+    def deleted_by(self) -> str | None:
+        """Who deleted the VM, if this entry is what the deletion has left."""
+        return (self.folder.deleted_by or None) if self.folder and self.reason == "delete" else None
 
     @property
     def is_root_disk(self) -> bool:

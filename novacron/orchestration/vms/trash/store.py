@@ -154,13 +154,15 @@ class TrashStore:
         """Return the reason and expiry time for an entry that goes to the trash now."""
         return Displaced(reason=reason, expires_at=clock.wall() + self.retention_seconds)
 
-    async def add_vm(self, vm: Vm, reason: DisplacedBy) -> list[TrashEntry]:
+    async def add_vm(self, vm: Vm, reason: DisplacedBy, deleted_by: str = "") -> list[TrashEntry]:
         """Move the files of the stopped *vm* to the trash; call before dropping its record.
 
         Needs no free space, and is safe to repeat. Raises VmError if a pool is unavailable.
         """
         state = displaced_state(vm, new_id(), self.new_marker(reason))
-        return await self._move_vm_files_to_trash(with_snapshot_added(vm, state), pools_of_vm(vm))
+        return await self._move_vm_files_to_trash(
+            with_snapshot_added(vm, state), pools_of_vm(vm), deleted_by
+        )
 
     async def add_entries_of(self, vm: Vm) -> list[TrashEntry]:
         """Move the trash entries of a VM that is being deleted to a folder that outlives it."""
@@ -177,7 +179,9 @@ class TrashStore:
                 )
         return entries
 
-    async def _move_vm_files_to_trash(self, vm: Vm, pool_names: Iterable[str]) -> list[TrashEntry]:
+    async def _move_vm_files_to_trash(
+        self, vm: Vm, pool_names: Iterable[str], deleted_by: str = ""
+    ) -> list[TrashEntry]:
         pools = await self.require_pools(pool_names)
         folder_id, directories = new_id(), {}
         async with self._moving:
@@ -193,9 +197,14 @@ class TrashStore:
                             directories[pool.name] = found.directory
                 if not directories:
                     return []
-                entries = await self._save_and_log_folder(
-                    Folder(id=folder_id, directories=directories, created_at=clock.wall(), vm=vm)
+                folder = Folder(
+                    id=folder_id,
+                    directories=directories,
+                    created_at=clock.wall(),
+                    vm=vm,
+                    deleted_by=deleted_by,
                 )
+                entries = await self._save_and_log_folder(folder)
         return entries
 
     async def add_orphans(self, pool_name: str, paths: Sequence[str]) -> list[TrashEntry]:
