@@ -31,7 +31,13 @@ _FLAGS = (
     "--no-proxy-server",
 )
 _KEYS = {"Enter": (13, "\r"), "Tab": (9, ""), "Escape": (27, ""), "/": (191, "/"), "]": (221, "")}
-_KEYS |= {"End": (35, ""), "ArrowLeft": (37, ""), "ArrowDown": (40, "")}
+_KEYS |= {
+    "End": (35, ""),
+    "ArrowLeft": (37, ""),
+    "ArrowDown": (40, ""),
+    "ArrowUp": (38, ""),
+    "k": (75, ""),
+}
 _ACTIVE_SCOPE = "(document.querySelector('dialog[open]') ?? document.querySelector({!r}))"
 _MAX_CLICK_ATTEMPTS = 10
 # The page can move a control between measuring and clicking, as when data arrives above it. Such a

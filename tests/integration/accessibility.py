@@ -37,7 +37,7 @@ _WATCH_FOCUS = """{
     const dialog = document.querySelector('dialog[open]'), before = document.activeElement;
     const controls = [...dialog.querySelectorAll('*')].filter((one) =>
         (one.onclick || one.matches('a[href], button, input, select, textarea, summary'))
-        && one.checkVisibility() && !one.matches(':disabled, [type=radio]:not(:checked)'));
+        && one.checkVisibility() && !one.matches(':disabled, [type=radio]:not(:checked), [role=option]'));
     const missed = new Set(controls), reached = ({ target }) => missed.delete(target);
     dialog.addEventListener('focusin', reached);
     window.missedByTab = () => [...missed].filter((one) => one.isConnected).map((one) => one.outerHTML.slice(0, 200));
@@ -49,7 +49,10 @@ _MOST_STOPS_OF_A_FIELD = 8
 
 
 def missed_by_tab(browser: Browser) -> list[str]:
-    """The controls of the open dialog that the Tab key does not reach. The focus ends where it was."""
+    """The controls of the open dialog that the Tab key does not reach. The focus ends where it was.
+
+    Radio buttons and the options of a combobox are left out, since arrow keys reach those.
+    """
     for _ in range(browser.evaluate(_WATCH_FOCUS) * _MOST_STOPS_OF_A_FIELD + 2):
         browser.press("Tab")
         if not (missed := browser.evaluate("missedByTab()")):

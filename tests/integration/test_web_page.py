@@ -159,9 +159,7 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     log_in(browser, one)
     browser.wait_for_text("node-b up")
     capacity = one.ask("node/capacity")
-    browser.wait_for_text(
-        f"0 of {capacity['cpus_limit']} allowed The host has {capacity['cpus']} CPU", "tbody"
-    )
+    browser.wait_for_text(f"0 of {capacity['cpus_limit']} allowed", "tbody")
 
     visit(browser, "Images")
     kernel, initrd = build(print)

@@ -8,6 +8,7 @@ import { route } from "./parts/address.js";
 import { connection, get, getOptional, isTemporary, loadPlannedRoutes, openSocket, sleep, user } from "./parts/api.js";
 import { sendWithConsent } from "./parts/consent.js";
 import { h, redraw, refresh, update } from "./parts/dom.js";
+import { handleFinderKey } from "./parts/finder.js";
 import { dateTime } from "./parts/format.js";
 import { findSection, missingRole, showNavigation } from "./parts/navigation.js";
 import { enterView, reloadAccess, startAs } from "./parts/projects.js";
@@ -182,6 +183,7 @@ try {
   setInterval(() => document.hidden || connection.login || reloadAccess().catch(() => {}), ACCESS_INTERVAL_MS);
   addEventListener("redraw", () => current.loaded && renderView());
   addEventListener("keydown", focusSearch);
+  addEventListener("keydown", handleFinderKey);
   showCurrentView();
   followEvents();
 } catch (error) {

@@ -1,7 +1,8 @@
-// Resources allocated to a node's running VMs, against its limits, which include overcommit.
+// What a host really uses, and what is allocated to its running VMs against its limits, which include overcommit.
 
-import { bytes, count } from "./format.js";
-import { badge, note, usageBar } from "./widgets.js";
+import { h } from "./dom.js";
+import { bytes, count, percent } from "./format.js";
+import { badge, usageBar } from "./widgets.js";
 
 /** A node that is up is green only while it is healthy. */
 export function nodeStateBadge({ status, outage, cordoned, condition }) {
@@ -9,14 +10,38 @@ export function nodeStateBadge({ status, outage, cordoned, condition }) {
   return cordoned ? badge("cordoned") : badge("up", condition.state);
 }
 
-export const vcpuUsageBar = (node) => [
-  usageBar(node.cpus_committed, node.cpus_limit, "allowed"),
-  note(node.cpus > 0 && `The host has ${count(node.cpus, "CPU")}`),
-];
+// Both are undefined for a node that is down, has just started, or runs an earlier release.
+// Other programs count too, also on CPUs that the node may not use.
+export const usedCpus = ({ condition, cpus }) => (cpus && condition.usage?.cpu_percent != null ? Math.min(cpus, condition.usage.cpu_percent / 100) : undefined);
+export const usedMemory = ({ condition, memory_bytes }) => (memory_bytes ? condition.usage?.memory_bytes : undefined);
 
-export const memoryUsageBar = (node) => [
-  usageBar(node.memory_committed_bytes, node.memory_limit_bytes, "allowed", bytes),
-  note(node.memory_bytes > 0 && `The host has ${bytes(node.memory_bytes)}`),
+const cpuPercent = (node) => usedCpus(node) && Math.round((100 * usedCpus(node)) / node.cpus);
+
+function useBar(used, whole, text) {
+  if (used === undefined) return "–";
+  return [text, h("progress", { value: used, max: whole, class: used > 0.9 * whole && "warn", "aria-label": `${text} in use` })];
+}
+
+export const cpuUseBar = (node) => useBar(usedCpus(node), node.cpus, `${percent(cpuPercent(node))} of ${count(node.cpus, "CPU")}`);
+export const memoryUseBar = (node) => useBar(usedMemory(node), node.memory_bytes, `${bytes(usedMemory(node))} of ${bytes(node.memory_bytes)}`);
+
+export const vcpuAllocationBar = (node) => usageBar(node.cpus_committed, node.cpus_limit, "allowed");
+export const memoryAllocationBar = (node) => usageBar(node.memory_committed_bytes, node.memory_limit_bytes, "allowed", bytes);
+
+const hostColumn = (title, value, cell) => ({
+  title,
+  minor: true,
+  figures: true,
+  descending: true,
+  value: (node) => (node.outage ? undefined : value(node)),
+  cell: (node) => (node.outage ? "–" : cell(node)),
+});
+
+export const CAPACITY_COLUMNS = [
+  hostColumn("CPU in use", cpuPercent, cpuUseBar),
+  hostColumn("Allocated vCPUs", (node) => node.cpus_committed, vcpuAllocationBar),
+  hostColumn("Memory in use", usedMemory, memoryUseBar),
+  hostColumn("Allocated memory", (node) => node.memory_committed_bytes, memoryAllocationBar),
 ];
 
 export const poolUsageBar = (pool) => usageBar(pool.size_bytes - pool.free_bytes, pool.size_bytes, "used", bytes);

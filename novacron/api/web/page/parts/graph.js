@@ -3,7 +3,7 @@
 import { getOptional } from "./api.js";
 import { h, redraw, refresh } from "./dom.js";
 import { bytes, count, dateTime, day, percent, rate } from "./format.js";
-import { card, dropdown, empty, grid, note, row } from "./widgets.js";
+import { card, dropdown, empty, note, row } from "./widgets.js";
 
 /** Split the samples that have `name` into contiguous runs, so that no line spans a gap. */
 function splitAtGaps(samples, name, step) {
@@ -132,7 +132,9 @@ export function usageGraphs(title, usage, { host, vm, tools }) {
   const hasUserNic = vm?.nics.some((nic) => nic.kind === "user");
   return [
     head,
-    grid(
+    h(
+      "div",
+      { class: "grid graphs", key: "graphs" },
       card("CPU", vm ? cpuGraph(usage, vm.running_cpus ?? vm.cpus, "vCPU") : cpuGraph(usage, host.cpus || 1, "CPU", host.cpus ? 100 : Infinity)),
       card("Memory", vm ? vmMemoryGraph(usage, vm) : graph(usage, { memory_bytes: "In use" }, bytes, ofHost)),
       card("Disks", graph(usage, { read_bps: "Read", written_bps: "Written" }, rate)),

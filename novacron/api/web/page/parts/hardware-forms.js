@@ -88,7 +88,6 @@ function describePlugged({ plugged_memory_bytes: plugged, usable_memory_bytes: u
 }
 
 export const hardwareFacts = (vm) => ({
-  "Until the next start": describeSize(vm.running_cpus, vm.running_memory_bytes),
   Maximum: describeSize(vm.max_cpus, vm.max_memory_bytes),
   "Growth without a restart": vm.growth && describeRoom(vm.growth),
   "Hot-plugged memory": vm.growth && describePlugged(vm.growth),

@@ -2,6 +2,7 @@
 
 import { call, user } from "./api.js";
 import { h, update } from "./dom.js";
+import { finderButton } from "./finder.js";
 import { formatRoles } from "./format.js";
 import { manualLink } from "./manual.js";
 import { runRequest } from "./notices.js";
@@ -105,6 +106,7 @@ function navigation(current) {
   const useTheme = (name) => (localStorage.theme = root.dataset.theme = name);
   return [
     brand(),
+    finderButton(),
     button("Menu", toggle, { class: "menu", "aria-expanded": "false" }),
     projectSelector(current),
     GROUPS.map(group),

@@ -1,7 +1,7 @@
 // The cluster's hosts, and what is done to all of them.
 
 import { get, getOptional } from "../parts/api.js";
-import { memoryUsageBar, nodeStateBadge } from "../parts/capacity.js";
+import { CAPACITY_COLUMNS, nodeStateBadge } from "../parts/capacity.js";
 import { h } from "../parts/dom.js";
 import { count } from "../parts/format.js";
 import { administersCluster, cancelShutdownButton, clusterActions, clusterBackupButton, nodeLinks, shutdownButton } from "../parts/host-actions.js";
@@ -12,11 +12,11 @@ import { Listing } from "../parts/table.js";
 import { card, grid, heading, link, note, row } from "../parts/widgets.js";
 
 const COLUMNS = [
-  { title: "Node", value: (node) => node.name, cell: (node) => link(node.name, "overview", node.node_id) },
+  { title: "Node", value: (node) => node.name, cell: (node) => [link(node.name, "overview", node.node_id), note(node.address)] },
   { title: "State", wraps: true, value: (node) => node.status, cell: (node) => [nodeStateBadge(node), note(node.cordoned && node.reason)] },
   { title: "Running", cell: ({ vms, status }) => (vms && status === "up" ? `${vms.running} of ${count(vms.all, "VM")}` : "–") },
-  { title: "Allocated memory", minor: true, cell: memoryUsageBar },
-  { title: "Address", minor: true, value: (node) => node.address },
+  ...CAPACITY_COLUMNS,
+  { title: "Address", unlisted: true, value: (node) => node.address },
   { title: "Version", minor: true, value: (node) => node.version },
   { end: true, cell: (node) => node.status === "up" && nodeLinks(node.name, node.node_id).map((one, n) => [n > 0 && " · ", one]) },
 ];

@@ -2,13 +2,14 @@
 //
 // A tab's `open` takes the rest of the hash, and returns `{load(node, nodes, headlines), render(node, loaded)}` and optionally `pace`.
 
+import { listLink } from "../parts/address.js";
 import { loadReceivers, receivers } from "../parts/alert-receivers.js";
 import { get, getOptional, nodePrefix } from "../parts/api.js";
-import { memoryUsageBar, nodeStateBadge, vcpuUsageBar } from "../parts/capacity.js";
+import { cpuUseBar, memoryAllocationBar, memoryUseBar, nodeStateBadge, vcpuAllocationBar } from "../parts/capacity.js";
 import { findNode, paceFor } from "../parts/cluster.js";
 import { conditionBanner, storageBar, storageName } from "../parts/condition.js";
 import { h } from "../parts/dom.js";
-import { dateTime } from "../parts/format.js";
+import { bytes, count, dateTime } from "../parts/format.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
 import { administersCluster, cordonButton, drainButton, removeNodeButton, uncordonButton, undrainButton } from "../parts/host-actions.js";
 import { addressesTab } from "../parts/host-addresses.js";
@@ -16,6 +17,7 @@ import { doctorTab } from "../parts/host-doctor.js";
 import { downNode } from "../parts/host-down.js";
 import { logsTab } from "../parts/host-logs.js";
 import { maintenanceTab } from "../parts/host-maintenance.js";
+import { HostVms } from "../parts/host-vms.js";
 import { operatesCluster } from "../parts/projects.js";
 import { card, empty, errorBanner, facts, grid, heading, link, warning } from "../parts/widgets.js";
 
@@ -28,22 +30,27 @@ function nodeActions({ name, node_id: id, status, cordoned, seen_by }) {
 
 const storageEntry = (store) => [storageName(store), storageBar(store)];
 
-const summaryTab = () => ({
-  pace: ({ listed }) => listed && paceFor(listed),
-  load: async (node, nodes, headlines) => ({
-    headlines,
-    listed: isDown(node) && (await getOptional("/cluster/vms")),
-    usage: node.status === "up" && (await loadUsage(`${nodePrefix(node.node_id)}/node`)),
-  }),
-  render: (node, { listed, usage, headlines }) => [
+const summaryTab = (vms = new HostVms()) => ({
+  pace: ({ listed, hosted }) => paceFor(listed || hosted || {}),
+  async load(node, nodes, headlines) {
+    const isUp = node.status === "up";
+    const [listed, usage, hosted] = await Promise.all([
+      isDown(node) && getOptional("/cluster/vms"),
+      isUp && loadUsage(`${nodePrefix(node.node_id)}/node`),
+      isUp && vms.load(node),
+    ]);
+    return { headlines, listed, usage, hosted };
+  },
+  render: (node, { listed, usage, hosted, headlines }) => [
     listed ? downNode(node, listed, headlines) : conditionBanner(node),
     grid(
       card(
         "Node",
         facts({
+          VMs: node.vms && listLink(listed ? count(node.vms.all, "VM") : `${node.vms.running} of ${node.vms.all} running`, "machines", { node: node.name }),
           Address: node.address,
           Version: node.version,
-          Network: node.mode,
+          Size: node.cpus > 0 && `${count(node.cpus, "CPU")} and ${bytes(node.memory_bytes)} of memory`,
           Labels: Object.entries(node.labels ?? {}).map((pair) => pair.join("=")).join(", "),
           "Reachable from": node.seen_by.join(", "),
           "Unreachable from": node.not_seen_by.join(", "),
@@ -53,20 +60,23 @@ const summaryTab = () => ({
       card(
         listed ? "Capacity, as last reported" : "Capacity",
         facts({
-          "Allocated vCPUs": vcpuUsageBar(node),
-          "Allocated memory": memoryUsageBar(node),
+          "CPU in use": !listed && cpuUseBar(node),
+          "Allocated vCPUs": vcpuAllocationBar(node),
+          "Memory in use": !listed && memoryUseBar(node),
+          "Allocated memory": memoryAllocationBar(node),
           ...Object.fromEntries(node.condition.storage.map(storageEntry)),
         }),
       ),
     ),
     usage && usageGraphs("Resource usage", usage, { host: node }),
+    hosted && vms.render(node, hosted),
   ],
 });
 
 const receiversTab = () => ({ load: loadReceivers, render: (node, loaded) => receivers(loaded, node.node_id) });
 
 const TABS = {
-  "": { title: "Summary", open: summaryTab, worksWhileDown: true },
+  "": { title: "Summary", open: () => summaryTab(), worksWhileDown: true },
   doctor: { title: "Doctor", open: doctorTab, allowed: operatesCluster, role: "operator" },
   logs: { title: "Logs", open: logsTab, allowed: administersCluster, role: "admin" },
   maintenance: { title: "Maintenance", open: maintenanceTab, allowed: operatesCluster, role: "operator", worksWhileDown: true },

@@ -1,11 +1,11 @@
 // The cluster at a glance.
 
 import { get, getOptional } from "../parts/api.js";
-import { memoryUsageBar, nodeStateBadge, vcpuUsageBar } from "../parts/capacity.js";
+import { CAPACITY_COLUMNS, nodeStateBadge, usedCpus, usedMemory } from "../parts/capacity.js";
 import { nodeSelector, selectedNode } from "../parts/cluster.js";
 import { conditionBadge, lesserConditions, STORAGE_COLUMNS, storageRows } from "../parts/condition.js";
 import { h } from "../parts/dom.js";
-import { bytes, count, sortByName } from "../parts/format.js";
+import { bytes, count, percent, sortByName } from "../parts/format.js";
 import { openOnce } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
 import { headlineBanners } from "../parts/headlines.js";
@@ -21,9 +21,7 @@ const COLUMNS = [
   { title: "State", wraps: true, cell: (node) => [node.outage ? badge(node.outage) : nodeStateBadge(node), note((!node.condition.reasons.length && node.why) || node.reason)] },
   { title: "Condition", cell: conditionBadge },
   { title: "Running", cell: ({ vms, outage }) => (vms ? `${outage && vms.all ? "?" : vms.running} of ${count(vms.all, "VM")}` : "–") },
-  { title: "Allocated vCPUs", minor: true, cell: (node) => (node.outage ? "–" : vcpuUsageBar(node)) },
-  { title: "Allocated memory", minor: true, cell: (node) => (node.outage ? "–" : memoryUsageBar(node)) },
-  { title: "Network", minor: true, value: (node) => node.mode },
+  ...CAPACITY_COLUMNS,
   { title: "Version", minor: true, value: (node) => node.version },
 ];
 
@@ -33,18 +31,23 @@ function summaryTiles(nodes) {
   const total = (name) => sum((node) => node[name]);
   const tile = (title, part, whole, more) => card(title, h("strong", {}, part), ` of ${whole}`, note(more));
   // An older release does not report the size of its host.
-  const hosts = (name, text) => up.every((node) => node[name] > 0) && `Hosts that are up have ${text(total(name))}`;
+  function hosts(name, text, used, usedText) {
+    if (!up.every((node) => node[name] > 0)) return null;
+    const isMeasured = up.every((node) => used(node) !== undefined);
+    return isMeasured ? `In use: ${usedText(sum(used))} of ${text(total(name))}` : `Hosts that are up have ${text(total(name))}`;
+  }
+  const cpuShare = (cpus) => percent(Math.round((100 * cpus) / total("cpus")));
   return h(
     "div",
     { class: "tiles", key: "tiles" },
     tile("Nodes up", up.length, count(nodes.length, "node")),
     tile("Running VMs", sum((node) => node.vms?.running), count(sum((node) => node.vms?.all, nodes), "VM")),
-    tile("Allocated vCPUs", total("cpus_committed"), `${total("cpus_limit")} allowed`, hosts("cpus", (n) => count(n, "CPU"))),
+    tile("Allocated vCPUs", total("cpus_committed"), `${total("cpus_limit")} allowed`, hosts("cpus", (n) => count(n, "CPU"), usedCpus, cpuShare)),
     tile(
       "Allocated memory",
       bytes(total("memory_committed_bytes")),
       `${bytes(total("memory_limit_bytes"))} allowed`,
-      hosts("memory_bytes", bytes),
+      hosts("memory_bytes", bytes, usedMemory, bytes),
     ),
   );
 }

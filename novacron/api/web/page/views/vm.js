@@ -1,5 +1,6 @@
 // Detail view of a VM on any node.
 
+import { listLink } from "../parts/address.js";
 import { call, get, getOptional, path, post, prepare, user } from "../parts/api.js";
 import { BackupStatus, backupsTab } from "../parts/backup-status.js";
 import "../parts/consoles.js";
@@ -10,9 +11,9 @@ import { editFailover, failoverFacts, recoverButton, releaseNameButton } from ".
 import { bytes, dateTime, duration, exactSize } from "../parts/format.js";
 import { checkbox, confirmChange, nameField, openForm, openOnce, showResult, sizeField } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
-import { changeFirmware, changeIso, editHardware, freeDrive, hardwareFacts, insertIso } from "../parts/hardware-forms.js";
+import { changeFirmware, changeIso, describeSize, editHardware, freeDrive, hardwareFacts, insertIso } from "../parts/hardware-forms.js";
 import { runRequest } from "../parts/notices.js";
-import { chooseProject, DEFAULT_PROJECT, qualifiedName, shortName } from "../parts/projects.js";
+import { chooseProject, DEFAULT_PROJECT, isMember, qualifiedName, shortName } from "../parts/projects.js";
 import { VmCopies } from "../parts/site-status.js";
 import { importProgress } from "../parts/source-import.js";
 import { spaceText, spaceWarning } from "../parts/space-costs.js";
@@ -25,7 +26,8 @@ import { placementFacts } from "../parts/vm-policies.js";
 import { brokenPromiseWarnings, promisesCard } from "../parts/vm-promises.js";
 import { canRebuild, rebuildVm } from "../parts/vm-rebuild.js";
 import { table } from "../parts/table.js";
-import { actionButton, card, empty, errorBanner, facts, filesLink, grid, heading, note, row, warning } from "../parts/widgets.js";
+import { loadVmTasks, vmTasks } from "../parts/task-table.js";
+import { actionButton, card, empty, errorBanner, facts, filesLink, grid, heading, link, list, note, row, warning } from "../parts/widgets.js";
 
 function vmActions(vm) {
   if (vm.stranded) return [recoverButton(vm), releaseNameButton(vm)];
@@ -59,21 +61,43 @@ function storageFacts(vm) {
   };
 }
 
+/** Render the size that the guest has, and any other that waits for a restart. */
+function sizeFact({ cpus, memory_bytes, running_cpus, running_memory_bytes, accelerator }) {
+  const pending = describeSize(running_cpus && cpus, running_memory_bytes && memory_bytes);
+  return [describeSize(running_cpus ?? cpus, running_memory_bytes ?? memory_bytes), accelerator === "tcg" && ", emulated", note(pending && `${pending} at the next start`)];
+}
+
+const hostLink = ({ node }) => (isMember() ? node : link(node, "overview", node));
+
+const stateCard = (vm) =>
+  card(
+    "State",
+    facts({
+      Now: [stateBadge(vm), vm.state !== "unknown" && vm.uptime_seconds > 0 && ` for ${duration(vm.uptime_seconds)}`, " on ", hostLink(vm)],
+      "Last exit": vm.last_exit,
+      Size: sizeFact(vm),
+      Addresses: vm.addresses.length > 0 && list(vm.addresses),
+      "Published ports": formatPorts(vm),
+      Tags: vm.tags?.length > 0 && list(vm.tags.map((tag) => listLink(tag, "machines", { tag }))),
+      Project: vm.project !== DEFAULT_PROJECT && vm.project,
+    }),
+  );
+
 const summaryTab = (vm, { usage, copies }) => [
-  promisesCard(vm),
-  grid(
+  grid(stateCard(vm), promisesCard(vm)),
+  usageGraphs("Resource usage", usage, { vm }),
+  h(
+    "div",
+    { class: "grid", key: "details" },
+    card("Fail-over and replication", failoverFacts(vm)),
+    card("Start and placement", placementFacts(vm)),
     card(
       "VM",
       facts({
         Description: vm.description && h("span", { class: "lines" }, vm.description),
-        Tags: vm.tags?.join(", "),
         Protection: vm.protect && !vm.promises && "The VM and its disks cannot be deleted",
         "Created by apply file": vm.managed_by,
-        Project: vm.project !== DEFAULT_PROJECT && vm.project,
-        Node: vm.node,
         Image: shortName(vm.image),
-        Uptime: vm.uptime_seconds && duration(vm.uptime_seconds),
-        "Last exit": vm.last_exit,
         Created: dateTime(vm.created_at),
         ID: vm.id,
       }),
@@ -81,21 +105,14 @@ const summaryTab = (vm, { usage, copies }) => [
     card(
       "Hardware",
       facts({
-        vCPUs: `${vm.cpus}${vm.accelerator === "tcg" ? ", emulated" : ""}`,
-        Memory: bytes(vm.memory_bytes),
         ...storageFacts(vm),
-        ...hardwareFacts(vm),
         Network: vm.nics.map((nic) => `${nicNetwork(nic)} (${nic.mac})`).join(", "),
-        Addresses: vm.addresses.join(", "),
-        "Published ports": formatPorts(vm),
+        ...hardwareFacts(vm),
       }),
     ),
-    card("Fail-over and replication", failoverFacts(vm)),
-    card("Start and placement", placementFacts(vm)),
     hasFreezeSettings(vm) && card("Freezing file systems", freezingFacts(vm)),
     copies.render(vm),
   ),
-  usageGraphs("Resource usage", usage, { vm }),
 ];
 
 function consoleTab(vm, tag) {
@@ -209,6 +226,7 @@ const TABS = {
   Backups: backupsTab,
   Disks: disksTab,
   Network: networkTab,
+  History: (vm, { tasks }) => vmTasks(tasks),
 };
 
 const OPERATORS_TABS = ["Console", "Screen", "Log"];
@@ -234,7 +252,8 @@ export default (id, requestedTab) => {
       const log = tab === "Log" && user.role !== "viewer" && !vm.stranded && (await getOptional(path`/vms/${vm.id}/log`));
       if (tab === "Backups") await (backups ??= new BackupStatus(vm.id)).poll(vm.tags);
       if (tab === "Summary") copies.poll();
-      return { vm, usage, firewall, log, backups, copies };
+      const tasks = tab === "History" && (await loadVmTasks(vm));
+      return { vm, tasks, usage, firewall, log, backups, copies };
     },
     render: ({ vm, ...details }) => [
       heading([vm.name, stateBadge(vm), note(`on ${vm.node}`)], vmActions(vm)),
