@@ -484,6 +484,11 @@ type HeldCopy struct {
 	EndReason    *string  `json:"end_reason"`
 }
 
+type HostUsage struct {
+	CPUPercent  *float64 `json:"cpu_percent"`
+	MemoryBytes int64    `json:"memory_bytes"`
+}
+
 type ImageCopy struct {
 	ID     string   `json:"id"`
 	Pool   string   `json:"pool"`
@@ -698,6 +703,7 @@ type NodeCondition struct {
 	State   string            `json:"state"`
 	Reasons []ConditionReason `json:"reasons"`
 	Storage []StorageUse      `json:"storage"`
+	Usage   *HostUsage        `json:"usage,omitzero"`
 }
 
 type NodeLeftOut struct {
@@ -888,6 +894,22 @@ type ReplicaView struct {
 	CopiedAt  *float64 `json:"copied_at"`
 	SentBytes int64    `json:"sent_bytes"`
 	Why       string   `json:"why"`
+}
+
+type ReportItem struct {
+	Status    string   `json:"status"`
+	Name      string   `json:"name"`
+	State     string   `json:"state"`
+	Text      string   `json:"text"`
+	Remedy    string   `json:"remedy"`
+	VMID      *string  `json:"vm_id"`
+	TimeLabel string   `json:"time_label"`
+	Time      *float64 `json:"time"`
+}
+
+type ReportRemark struct {
+	Title string   `json:"title"`
+	Lines []string `json:"lines"`
 }
 
 type RequestedRound struct {
@@ -1156,6 +1178,13 @@ type Task struct {
 	Resource    *TaskResource   `json:"resource,omitzero"`
 	Created     []TaskResource  `json:"created,omitzero"`
 	TypedResult *TypedResult    `json:"typed_result,omitzero"`
+	Node        string          `json:"node"`
+	Title       string          `json:"title"`
+	StartedBy   string          `json:"started_by"`
+	Steps       []TaskStep      `json:"steps"`
+	Routine     *bool           `json:"routine,omitzero"`
+	Outcome     *string         `json:"outcome,omitzero"`
+	Report      *TaskReport     `json:"report,omitzero"`
 }
 
 type TaskError struct {
@@ -1184,6 +1213,14 @@ type TaskProgress struct {
 	SecondsLeft *float64 `json:"seconds_left"`
 }
 
+type TaskReport struct {
+	Summary  string         `json:"summary"`
+	Failures []string       `json:"failures"`
+	Warnings []string       `json:"warnings"`
+	Items    []ReportItem   `json:"items"`
+	Remarks  []ReportRemark `json:"remarks"`
+}
+
 type TaskResource struct {
 	Kind string  `json:"kind"`
 	ID   *string `json:"id"`
@@ -1194,6 +1231,13 @@ type TaskStarted struct {
 	Plan *Plan   `json:"plan,omitzero"`
 	Task Task    `json:"task"`
 	Cost *string `json:"cost,omitzero"`
+}
+
+type TaskStep struct {
+	Text          string   `json:"text"`
+	StartedAt     float64  `json:"started_at"`
+	FinishedAt    *float64 `json:"finished_at"`
+	OmittedBefore int64    `json:"omitted_before"`
 }
 
 type TestedHost struct {
@@ -1501,6 +1545,7 @@ type Vm struct {
 	Why                    string              `json:"why"`
 	Image                  *string             `json:"image"`
 	Addresses              []string            `json:"addresses"`
+	MACAddresses           []string            `json:"mac_addresses,omitzero"`
 	Networks               []string            `json:"networks,omitzero"`
 	Publish                []PublishedPortView `json:"publish"`
 	UptimeSeconds          *float64            `json:"uptime_seconds"`
@@ -1642,6 +1687,7 @@ type VmSummary struct {
 	Why                string              `json:"why"`
 	Image              *string             `json:"image"`
 	Addresses          []string            `json:"addresses"`
+	MACAddresses       []string            `json:"mac_addresses,omitzero"`
 	Networks           []string            `json:"networks,omitzero"`
 	Publish            []PublishedPortView `json:"publish"`
 	UptimeSeconds      *float64            `json:"uptime_seconds"`
