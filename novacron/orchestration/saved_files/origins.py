@@ -161,6 +161,7 @@ class SnapshotOrigin(Origin):
         self._inventory, self._pools, self._shared = host.inventory, host.pools, shared
         self._vm, self._snapshot = vm, snapshot
         self._bases: dict[tuple[str, str], tuple[str, ...]] = {}
+        self._mapped_pools: set[str] = set()
         pinned = _NO_DISKS.copy()
         pinned.update({"vm": vm.id, "snapshot": snapshot.id})
         title = f"snapshot {snapshot.name} of {vm.name}"
@@ -182,11 +183,7 @@ class SnapshotOrigin(Origin):
                     await self._pools.require_present([pool])
                     driver = driver_for(self._pools, pool)
                     if driver.capabilities.block_devices:
-                        raise VmConflictError(
-                            self.what,
-                            why=f"its disk {name} is in the LVM pool {pool}, whose volumes could be neither merged nor handed to another host while a reader has them mapped",
-                            remedy=f"read a backup, or boot a clone: novacron vm clone {self.vm_name} NEW --snapshot {self._snapshot.name}",
-                        )
+                        self._mapped_pools.add(pool)
                     size_bytes = (await driver.info(file)).size_bytes
                     self._bases[pool, file] = await driver.export_basis(file)
                     export = await stack.enter_async_context(driver.open_export(file))
@@ -211,6 +208,9 @@ class SnapshotOrigin(Origin):
     def check(self) -> None:
         if error := self._change_error(self._inventory.vms.get(self._vm.id)):
             raise error
+        # An open mapping would stay on a LUN's former device, and keep the VM from starting.
+        if absence := self._pools.absence_error(self._mapped_pools):
+            raise absence
 
     async def confirm(self) -> None:
         await self._shared.confirm_read(self._vm)

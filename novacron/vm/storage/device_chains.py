@@ -31,6 +31,12 @@ def chain_node(paths: Sequence[Path], **options: Any) -> dict[str, Any]:
     )
 
 
+def unlocked(node: dict[str, Any]) -> dict[str, Any]:
+    """Return a :func:`chain_node` that takes no image locks. A sharing reader still takes one."""
+    below = {"backing": unlocked(node["backing"])} if node.get("backing") else {}
+    return node | {"file": node["file"] | {"locking": "off"}} | below
+
+
 def json_name(node: dict[str, Any]) -> str:
     return "json:" + json.dumps(node)
 

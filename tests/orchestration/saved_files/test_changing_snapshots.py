@@ -17,6 +17,7 @@ from tests.api.projects.teams import call
 from tests.api.vm_layer import create_vm, done
 from tests.orchestration.replicas import write
 from tests.orchestration.saved_files.test_requests import DOWNLOAD, FOLDER, opened, snapshot
+from tests.orchestration.storage.lvm.nodes import lun_with_hosts
 from tests.vm.launching import nothing_left
 from tests.waiting import until
 
@@ -87,6 +88,16 @@ async def check_reading_beside_changes(node, client):
 async def test_a_snapshot_in_a_directory_keeps_its_files(node, disk):
     async with running_db(node, disk, "local") as client:
         await check_reading_beside_changes(node, client)
+
+
+async def test_a_snapshot_in_an_lvm_pool_keeps_its_files(disk, tmp_path):
+    with lun_with_hosts(tmp_path / "lun", "a") as (_, hosts):
+        async with running(tmp_path / "node", {"vm.lvm_service": str(hosts["a"].socket)}) as node:
+            await call(
+                node, "POST", "/lvm-pools", {"name": "san", "device": str(hosts["a"].device)}
+            )
+            async with running_db(node, disk, "san") as client:
+                await check_reading_beside_changes(node, client)
 
 
 @pytest.fixture

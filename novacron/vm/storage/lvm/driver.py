@@ -462,7 +462,8 @@ class LvmDriver(LvmStorage):
     @contextlib.asynccontextmanager
     async def open_export(self, name: str, bitmap: str = "") -> AsyncIterator[nbd.Export]:
         async with self._opened(name) as chain:
-            file = device_chains.json_name(chains.tool_node(chain) | {"force-share": True})
+            # A merge would take a lock for a QEMU's. What it frees is not wiped during this block.
+            file = device_chains.json_name(device_chains.unlocked(chains.tool_node(chain)))
             sandbox = Sandbox(chains.paths_of(chain), [])
             async with nbd.open_qcow2(
                 file, "--read-only", bitmap=bitmap, what="read a disk", sandbox=sandbox
