@@ -5,7 +5,7 @@ The node judges whether a VM may have them.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from novacron.cli.declarative.addresses import Addresses
@@ -78,6 +78,8 @@ class NicChecks:
                     self._check_addresses(nic)
                     self._addresses.move(change, current["id"], nic, dict(old), new)
                     old |= new
+        if added := nics[len(current.get("nics", ())) :]:
+            self._note_kept_names(vm, change, added, unmatched, current.get("pruned_nics", ()))
         if not current and not nics and not self._default:
             change.notes.append(f"no NIC: project {self._cluster.project} may use no network")
         elif not current and not nics:
@@ -94,6 +96,28 @@ class NicChecks:
             self._unaddressed.add(vm.name.lower())
         self._ports.plan(vm, current, change, nics)
         return nics
+
+    def _note_kept_names(
+        self,
+        vm: Entry,
+        change: Change,
+        added: Sequence[View],
+        unlisted: Sequence[View],
+        pruned: Sequence[View],
+    ) -> None:
+        """A guest's settings are bound to the name that an imported NIC has kept with its number."""
+        successors = {one["name"]: attachment(one) for one in added}
+        for old in pruned:
+            if name := old["kept_name"]:
+                new = successors.get(old["name"])
+                heir = f"the new NIC on {new}" if new else "no new NIC"
+                change.notes.append(f"{heir} gets the name {name} in the guest")
+        for old in unlisted:
+            if name := old["kept_name"]:
+                remove = f"novacron vm nic remove {self._cluster.full_name(vm.name)} {old['name']}"
+                change.notes.append(
+                    f"a new NIC gets another name in the guest than {name}, which stays with the NIC on {attachment(old)}; to pass that name on, first run `{remove}`"
+                )
 
     def check_together(self) -> None:
         """Report what is wrong between the VMs, once each has been checked."""

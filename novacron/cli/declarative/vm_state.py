@@ -82,6 +82,7 @@ def _disk(disk: responses.DiskView) -> dict[str, Any]:
 def _nic(nic: responses.NicView) -> dict[str, Any]:
     common = {field: nic.get(field) for field in ("name", "kind", "mac", "publishes", "managed_by")}
     common["model"] = nic.get("model", "virtio")
+    common["kept_name"] = nic.get("kept_name")
     if nic.get("network"):
         return {**nic, **common, "bridge": None, "ips": nic["addresses"]}
     return common | ({"network": "user"} if nic["kind"] == "user" else {"bridge": nic["bridge"]})
