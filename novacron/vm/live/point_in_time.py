@@ -71,8 +71,7 @@ async def fingerprint(pools: Pools, vm: Vm, epoch: str = "") -> str:
     names: set[str] = set()
     for disk in data_disks(vm):
         if epoch:
-            basis = await driver_for(pools, disk.pool).export_basis(disk.file)
-            found.append((disk.id, disk.file, epoch, *basis))
+            found.append((disk.id, disk.file, epoch))
         else:
             status = await run_or_abandon(pools.get(disk.pool).path_of(disk.file).stat)
             found.append((disk.id, disk.file, status.st_ino, status.st_size, status.st_ctime_ns))

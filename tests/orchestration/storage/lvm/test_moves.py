@@ -186,6 +186,23 @@ async def assert_nothing_open(parts):
             await trio.sleep(0.05)
 
 
+async def test_the_replica_of_a_stopped_vm_gets_only_what_has_changed(new_data_directory, tmp_path):
+    async with san_cluster("ab", new_data_directory, tmp_path, blind="b") as cluster:
+        a, b = (one.parts for one in cluster.members)
+        await create(a, "db", pool=POOL, disk_bytes=2 * MIB, restart="no")
+        await write(a, "write -P 1 0 2M")
+        await a.vms.edit(EditVm(vm="db", replicate_seconds=3600))
+        await next_round(a)
+        await write(a, "write -P 2 1M 1M")
+        await do(a, a.commands.stop, StopVm(vm="db", force=True))
+        await next_round(a)
+        assert (await next_round(a))["sent_bytes"] == 0
+        await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="first"))
+        await do(a, a.snapshots.delete, DeleteSnapshot(vm="db", snapshot="first"))
+        assert (await next_round(a))["sent_bytes"] <= MIB
+        assert await replica(b) == {"root": b"\1" * MIB + b"\2" * MIB}
+
+
 async def test_a_guest_is_copied_into_and_out_of_a_local_group(new_data_directory, tmp_path):
     async with san_cluster("ab", new_data_directory, tmp_path, blind="b") as cluster:
         a, b = (one.parts for one in cluster.members)

@@ -105,3 +105,16 @@ async def test_an_export_outlasts_a_rollback_that_empties_its_images_head(owner)
         await owner.delete_snapshot(left)
         assert set(await export.read(FAR * BLOCK, BLOCK)) == {7}
     assert len(await owner.driver.export_basis(owner.disk)) == 2
+
+
+async def test_a_flatten_does_not_make_the_next_round_a_full_one(owner):
+    oldest = snapshots_of(owner)
+    await owner.driver.add_bitmap(owner.disk, "round")
+    await owner.write(1, 1, 9)
+    await delete_snapshots(owner, oldest)
+    assert await owner.driver.export_basis(owner.disk) == ()
+    frozen = await owner.snapshot()
+    async with owner.driver.open_export(frozen, "round") as changes:
+        found = await changes.extents(0, len(owner.expected[frozen]))
+    # Ceph counts a new object as changed from its start. The parent's data at FAR is not among it.
+    assert [one.offset + one.length for one in found] == [2 * BLOCK]
