@@ -102,7 +102,7 @@ class Shares:
             return VmUnresponsiveError(
                 f"lost track of the import of {vm.source_name} on {vm.node_name}",
                 why=exc.why or exc.what,
-                remedy=f"it may go on there; `novacron source show {request.source}` tells",
+                remedy=f"it may still be running there; `novacron source show {request.source}` tells",
             )
 
         try:
@@ -179,7 +179,7 @@ class Shares:
 
 def _uncancelled_error(source: str, uncancelled: Mapping[str, str]) -> VmConflictError:
     return VmConflictError(
-        f"the import is cancelled, but that of {', '.join(sorted(uncancelled))} may go on",
+        f"the import is cancelled, but that of {', '.join(sorted(uncancelled))} may still be running",
         why="; ".join(dict.fromkeys(uncancelled.values())),
         remedy=f"find its task with `novacron task list` once that node responds, and cancel it; `novacron source show {source}` tells what became of the original",
     )

@@ -110,7 +110,7 @@ async def test_a_cancellation_that_does_not_reach_the_other_node_says_so(
         )
         await a("task.cancel", task=task["id"])
         error = await a.failure(task)
-        assert "db on b may go on" in error["what"]
+        assert "db on b may still be running" in error["what"]
         assert "no route" in error["why"]
         assert b.host.inventory.vms
 
