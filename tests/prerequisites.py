@@ -40,6 +40,7 @@ PROGRAMS_OF_NODES = {
     "integration/test_web_page": (*_QEMU, "chromium-headless-shell", "npm"),
     "model/": _QEMU,
     "orchestration/": _QEMU,
+    "orchestration/vms/test_nic_names.py": ("udevadm",),
     "trials/": (*_QEMU, "etcd"),
     "vm/": _QEMU,
 }

@@ -104,7 +104,6 @@ async def change_nics(parts, *, add=(), remove=()):
     await parts.inventory.update(vm.id, nics=(*(one for one in vm.nics if one not in remove), *add))
 
 
-@pytest.mark.skipif(not shutil.which("udevadm"), reason="needs udev")
 @pytest.mark.parametrize(
     ("source", "firmware"),
     [
@@ -138,7 +137,6 @@ async def test_nics_keep_their_names_through_hot_plug_a_migration_and_a_snapshot
         assert {"WD-WCC4N_0.7", "data"} <= {*serials.split()}
 
 
-@pytest.mark.skipif(not shutil.which("udevadm"), reason="needs udev")
 @pytest.mark.parametrize("firmware", ["bios", "uefi"])
 async def test_the_most_e1000e_nics_behind_root_ports_leave_room_for_the_disks(
     hosts, tmp_path, firmware
