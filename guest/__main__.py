@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 
 from guest.build import GuestError, build
 
 
-def main() -> int:
+def main(build_guest: Callable[[Callable[[str], None]], object] = build) -> int:
     try:
-        build(lambda text: print(text, flush=True))
+        build_guest(lambda text: print(text, flush=True))
     except GuestError as exc:
         print(f"guest: {exc}", file=sys.stderr)
         return 1

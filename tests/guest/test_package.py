@@ -11,6 +11,7 @@ import pytest
 
 from guest.build import CHECKOUT, GuestError, build, run
 from guest.package import DOCUMENTS, FILES, owner_of, sources_of
+from novacron.vm import packaged_guests
 from novacron.vm.file_reader import guest_files
 
 
@@ -69,7 +70,7 @@ def test_the_file_readers_package_names_what_is_in_it_and_nothing_else(tmp_path:
     run("dpkg-deb", "--raw-extract", str(package), str(tree))
     run("md5sum", "--check", "DEBIAN/md5sums", cwd=tree)
     installed = tree / guest_files.DIRECTORIES[-1].relative_to("/")
-    assert sorted(path.name for path in installed.iterdir()) == sorted(guest_files.FILES)
+    assert sorted(path.name for path in installed.iterdir()) == sorted(packaged_guests.FILES)
 
     built_using = run("dpkg-deb", "--field", str(package), "Built-Using")
     sources = dict(re.findall(r"(\S+) \(= (\S+)\)", built_using))

@@ -16,6 +16,7 @@ from novacron.vm.errors import VmNotFoundError
 from novacron.vm.file_reader import guest_files
 from novacron.vm.file_reader.overlays import create_overlay
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.packaged_guests import FILES
 from novacron.vm.qemu import allowances, command_line, error_log, launch_attempts
 from novacron.vm.qemu.launcher import Child, Launch
 
@@ -93,7 +94,7 @@ async def start(hypervisor: Hypervisor, id: str, disks: Sequence[SavedDisk]) -> 
         directory=str(directory),
         log=str(directory / error_log.FILE_NAME),
         # The overlays come with the directory. The launcher's user cannot follow a path to them.
-        read_only=tuple(str(guest / name) for name in guest_files.FILES),
+        read_only=tuple(str(guest / name) for name in FILES),
         memory_max=allowances.memory_limit_bytes(MEMORY_BYTES, 1, opened),
         cpu_max=allowances.cpu_limit(1),
         bound=True,

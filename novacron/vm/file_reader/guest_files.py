@@ -7,16 +7,11 @@ from typing import Final
 
 import trio
 
-from novacron.system import presence
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.packaged_guests import BUILD_DIRECTORY, find_directory
 
 PACKAGE: Final = "novacron-file-reader"
-DIRECTORIES = (
-    Path(__file__).resolve().parents[3] / ".guest/file-reader",
-    Path("/usr/share/novacron/file-reader"),
-)
-"""That of a clone comes first, because it fits the clone's code."""
-FILES: Final = ("kernel", "initrd")
+DIRECTORIES = (BUILD_DIRECTORY / "file-reader", Path("/usr/share/novacron/file-reader"))
 INSTALL_REMEDY: Final = (
     f"install the package {PACKAGE} of this release on this host; "
     "in a clone, run `python -m guest.file_reader`"
@@ -44,12 +39,9 @@ def disk_serial(index: int) -> str:
 
 
 async def find_guest() -> trio.Path:
-    """Return the directory that has :data:`FILES`. Raises VmUnavailableError."""
-    for directory in map(trio.Path, DIRECTORIES):
-        if all(
-            [await trio.to_thread.run_sync(presence.is_file, directory / name) for name in FILES]
-        ):
-            return directory
+    """Return the directory with the kernel and the initrd. Raises VmUnavailableError."""
+    if directory := await find_directory(DIRECTORIES):
+        return directory
     raise VmUnavailableError(
         "the file reader is not installed",
         why=f"there is no kernel and initrd in {DIRECTORIES[-1]}",

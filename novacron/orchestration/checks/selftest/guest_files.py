@@ -7,28 +7,20 @@ from typing import Final
 
 import trio
 
-from novacron.system import presence
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.packaged_guests import BUILD_DIRECTORY, find_directory
 
 PACKAGE: Final = "novacron-test-guest"
-DIRECTORIES = (
-    Path(__file__).resolve().parents[4] / ".guest",
-    Path("/usr/share/novacron/test-guest"),
-)
-"""That of a clone comes first, because it fits the clone's code."""
-FILES: Final = ("kernel", "initrd")
+DIRECTORIES = (BUILD_DIRECTORY, Path("/usr/share/novacron/test-guest"))
 INSTALL_REMEDY: Final = (
     f"install the package {PACKAGE} of this release on this host; in a clone, run `python -m guest`"
 )
 
 
 async def find_guest() -> trio.Path:
-    """Return the directory that has :data:`FILES`. Raises VmUnavailableError."""
-    for directory in map(trio.Path, DIRECTORIES):
-        if all(
-            [await trio.to_thread.run_sync(presence.is_file, directory / name) for name in FILES]
-        ):
-            return directory
+    """Return the directory with the kernel and the initrd. Raises VmUnavailableError."""
+    if directory := await find_directory(DIRECTORIES):
+        return directory
     raise VmUnavailableError(
         "the guest of the cluster test is not installed",
         why=f"there is no kernel and initrd in {DIRECTORIES[-1]}",

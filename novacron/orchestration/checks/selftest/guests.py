@@ -14,7 +14,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.checks.selftest.calls import PAUSE_SECONDS
-from novacron.orchestration.checks.selftest.guest_files import FILES, INSTALL_REMEDY, find_guest
+from novacron.orchestration.checks.selftest.guest_files import INSTALL_REMEDY, find_guest
 from novacron.orchestration.checks.selftest.results import CheckError, LeftOutError
 from novacron.orchestration.checks.selftest.run import Run
 from novacron.orchestration.nodes.status import HostStatus
@@ -25,6 +25,7 @@ from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError
 from novacron.vm.networks.drivers import USER_NETWORK
+from novacron.vm.packaged_guests import FILES
 from novacron.vm.storage.pool import LOCAL
 
 GUEST_VERSION: Final = 1

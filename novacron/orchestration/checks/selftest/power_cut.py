@@ -11,7 +11,7 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.checks.selftest.boot_disk import boot_disk
 from novacron.orchestration.checks.selftest.calls import PAUSE_SECONDS
-from novacron.orchestration.checks.selftest.guest_files import FILES, find_guest
+from novacron.orchestration.checks.selftest.guest_files import find_guest
 from novacron.orchestration.checks.selftest.guests import DISK, PATTERN_MIB, PROBE, Guest, Guests
 from novacron.orchestration.checks.selftest.networks import list_networks
 from novacron.orchestration.checks.selftest.results import Check, CheckError
@@ -22,6 +22,7 @@ from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.project_names import project_of
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError
+from novacron.vm.packaged_guests import FILES
 from novacron.vm.storage.pool import LOCAL
 
 if TYPE_CHECKING:
