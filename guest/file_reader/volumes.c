@@ -103,15 +103,48 @@ static bool is_name_taken(const char *name)
     return false;
 }
 
-static void hide_used_physical_volumes(void)
+struct group {
+    char name[128], uuid[40];
+    bool is_usable;
+};
+
+/* Two groups of one name, as with an attached disk of another guest, cannot both be active. The
+ * later one becomes NAME.2, and so on. Only its overlay is changed. */
+static const struct group *add_group(const struct group *found)
 {
-    FILE *report = lvm_report("pvs", "pv_name,pv_used");
-    char device[128];
+    static struct group groups[MAX_VOLUMES];
+    static size_t count;
+    unsigned number = 1;
+    for (size_t i = 0; i < count; i++) {
+        if (strcmp(groups[i].uuid, found->uuid) == 0)
+            return &groups[i];
+        number += strcmp(groups[i].name, found->name) == 0;
+    }
+    if (count == COUNT(groups))
+        nc_system_die("too many volume groups");
+    char name[sizeof found->name];
+    snprintf(name, sizeof name, "%.100s.%u", found->name, number);
+    groups[count] = *found;
+    groups[count].is_usable =
+        number == 1 || nc_system_run((const char *[]){"lvm", "vgrename", found->uuid, name, NULL});
+    return &groups[count++];
+}
+
+/* A physical volume stays in the list unless its logical volumes can appear there. */
+static void add_groups(void)
+{
+    FILE *report = lvm_report("pvs", "pv_name,pv_used,vg_name,vg_uuid");
+    unlink(OUTPUT_FILE); /* The next program would empty it. */
+    char line[512], device[128];
     unsigned long long used;
-    while (fscanf(report, "%127s %llu", device, &used) == 2)
+    struct group found = {0};
+    while (fgets(line, sizeof line, report)) {
+        if (sscanf(line, "%127s %llu %127s %39s", device, &used, found.name, found.uuid) != 4)
+            continue;
         for (size_t i = 0; i < volume_count; i++)
             if (used && strcmp(volumes[i].device, device) == 0)
-                volumes[i].is_hidden = true;
+                volumes[i].is_hidden = add_group(&found)->is_usable;
+    }
     fclose(report);
 }
 
@@ -119,9 +152,9 @@ static void add_logical_volumes(void)
 {
     enum { TYPE = 0, STATE = 4, HEALTH = 8 }; /* places in lv_attr */
     nc_system_run((const char *[]){"modprobe", "dm_mod", NULL});
+    add_groups();
     nc_system_run((const char *[]){"lvm", "vgchange", "--activate=y", "--ignoreactivationskip",
                                    "--sysinit", NULL});
-    hide_used_physical_volumes();
     FILE *report = lvm_report("lvs", "vg_name,lv_name,lv_attr,lv_size,lv_kernel_minor");
     char group[128], logical[128], attributes[16] = "", name[256];
     unsigned long long size;

@@ -22,12 +22,19 @@ from tests.vm.file_reader.written_disks import MIB, QEMU, _initrd, written_disks
 pytestmark = pytest.mark.timeout(1200)
 
 LONG_NAME = ("語" * 255).encode()
-DISKS = ("left", "right", "ntfs", "fat", "btrfs")
+DISKS = ("left", "right", "ntfs", "fat", "btrfs", "namesake")
 SCRIPT = b"""#!/bin/sh
 export PATH=/bin
 mount -t devtmpfs dev /dev && mount -t proc proc /proc && mount -t sysfs sys /sys
 set -eux
 modprobe -a virtio_pci virtio_blk dm_mod fuse
+put() { echo "$1" >"/mnt/$2" && umount /mnt; }
+lvm vgcreate vg /dev/vdf
+lvm lvcreate -y -n origin -L 16M vg
+/bin/mke2fs -q -t ext2 /dev/vg/origin
+mount -t ext2 /dev/vg/origin /mnt && put other file
+lvm vgchange --activate=n
+echo virtio5 >/sys/bus/virtio/drivers/virtio_blk/unbind
 lvm vgcreate vg /dev/vda /dev/vdb
 lvm lvcreate -y -n mirror --type raid1 --nosync -L 16M vg
 lvm lvcreate -y -n origin -L 16M vg /dev/vda
@@ -36,7 +43,6 @@ lvm lvcreate -y -n origin -L 16M vg /dev/vda
 mkntfs -q --fast --force /dev/vdc
 mkfs.fat -I /dev/vdd
 mkfs.btrfs -q --checksum blake2 /dev/vde
-put() { echo "$1" >"/mnt/$2" && umount /mnt; }
 mount -t ext3 /dev/vg/mirror /mnt && put mirrored file
 mount -t ext2 /dev/vg/origin /mnt && put before file
 lvm lvcreate -y -s -n earlier -L 8M vg/origin /dev/vda
@@ -81,11 +87,20 @@ def client(tmp_path_factory):
         ("vg:mirror", b"file", b"mirrored\n"),
         ("vg:origin", b"file", b"after\n"),
         ("vg:earlier", b"file", b"before\n"),
+        ("vg.2:origin", b"file", b"other\n"),
         ("ntfs", LONG_NAME, b"long\n"),
         ("fat", LONG_NAME, b"long\n"),
         ("btrfs", b"file", b"".join(b"%d\n" % number for number in range(1, 10_000))),
     ],
-    ids=["half a mirror", "origin", "snapshot", "long in NTFS", "long in FAT", "compressed"],
+    ids=[
+        "half a mirror",
+        "origin",
+        "snapshot",
+        "namesake",
+        "long in NTFS",
+        "long in FAT",
+        "compressed",
+    ],
 )
 async def test_a_file_is_listed_and_read(client, volume, name, content):
     assert name in [entry.name for entry in (await client.page(volume, ())).entries]
