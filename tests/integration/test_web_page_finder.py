@@ -11,6 +11,7 @@ import pytest
 
 from bench.browser import Browser
 from tests.integration.joining_nodes import Machine
+from tests.integration.layout import cut_off
 from tests.integration.test_web_page import MARKUP, log_in_as_member, look, open_browser, visit
 from tests.integration.test_web_page_hosts import go, log_in, machines
 
@@ -142,6 +143,8 @@ def test_hosts_show_real_use_beside_allocation_and_list_their_vms(
         page.wait_for_text("99 % of 2 CPUs 1 of 16 allowed 1 GiB of 8 GiB", "tbody")
         assert page.evaluate("document.querySelector('tbody progress').className") == "warn"
         assert "Network" not in page.text("thead")
+        assert cut_off(page, 1280) == []
+        assert page.evaluate("document.querySelector('.table').dataset.layout") != "stacked"
         look_wide(page, f"use-{section.lower()}")
     page.click("node-b", "main")
     page.wait_for_text("Its VMs")
@@ -183,5 +186,5 @@ def test_the_trash_says_who_deleted_a_vm(node: Machine, page: Browser, tmp_path:
     head, row = node.run("trash", "list").splitlines()
     assert row[head.index("DELETED BY") :] == entry["deleted_by"]
     visit(page, "Trash")
-    page.wait_for_text(f"Deleted by {entry['deleted_by']}", "tbody")
+    page.wait_for_text(f"VM deleted by {entry['deleted_by']}", "tbody")
     look_wide(page, "trash")

@@ -247,7 +247,7 @@ def delete_and_restore(browser: Browser, node: LocalNode) -> None:
     done(browser, "Delete box")
     assert node.ask("vms")["vms"] == []
     visit(browser, "Trash")
-    browser.wait_for_text("box Disk root Deleted VM", "tbody")
+    browser.wait_for_text("box Disk root VM deleted by", "tbody")
     browser.click("Restore")
     browser.wait_for_text("box gets autostart", DIALOG)
     look(browser, "dialog-restore-vm")

@@ -31,16 +31,15 @@ export const memoryAllocationBar = (node) => usageBar(node.memory_committed_byte
 const hostColumn = (title, value, cell) => ({
   title,
   minor: true,
-  figures: true,
   descending: true,
   value: (node) => (node.outage ? undefined : value(node)),
   cell: (node) => (node.outage ? "–" : cell(node)),
 });
 
 export const CAPACITY_COLUMNS = [
-  hostColumn("CPU in use", cpuPercent, cpuUseBar),
+  { ...hostColumn("CPU in use", cpuPercent, cpuUseBar), figures: true },
   hostColumn("Allocated vCPUs", (node) => node.cpus_committed, vcpuAllocationBar),
-  hostColumn("Memory in use", usedMemory, memoryUseBar),
+  { ...hostColumn("Memory in use", usedMemory, memoryUseBar), figures: true },
   hostColumn("Allocated memory", (node) => node.memory_committed_bytes, memoryAllocationBar),
 ];
 

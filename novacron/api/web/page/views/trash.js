@@ -58,7 +58,7 @@ const purge = (entry) =>
 
 const COLUMNS = [
   { title: "VM", value: owner },
-  { title: "Contents", long: true, value: contents, cell: (entry) => [contents(entry), note(entry.deleted_by ? `Deleted by ${entry.deleted_by}` : (REASONS[entry.reason] ?? entry.reason))] },
+  { title: "Contents", long: true, value: contents, cell: (entry) => [contents(entry), note(entry.deleted_by ? `VM deleted by ${entry.deleted_by}` : (REASONS[entry.reason] ?? entry.reason))] },
   { title: "Deleted by", unlisted: true, value: (entry) => entry.deleted_by },
   { title: "Reason", unlisted: true, value: (entry) => REASONS[entry.reason] ?? entry.reason },
   { title: "ID", unlisted: true, value: (entry) => entry.id },
