@@ -67,13 +67,11 @@ def cluster(folder: Path) -> Iterator[dict[str, Node]]:
 def draw(node: Node, folder: Path) -> None:
     token = (node.data / "secrets" / "admin.token").read_text().strip()
     with launch_chromium(folder / "browser") as browser:
-        browser.resize(1280, 800)
+        browser.resize(1440, 900)
+        browser.send_command("Emulation.setScrollbarsHidden", hidden=True)
         browser.log_in(node.page, token)
         browser.wait_for_text("3 of 3 nodes")
-        graphs_end = browser.wait(
-            "document.querySelector('.card:has(figure)').getBoundingClientRect().bottom"
-        )
-        browser.resize(1280, round(graphs_end) + 15)
+        browser.wait("document.querySelectorAll('figure').length === 4")
         PICTURE.write_bytes(browser.screenshot())
 
 
