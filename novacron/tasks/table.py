@@ -99,8 +99,12 @@ class TaskTable:
 
     def pending_rollback(self, id: str) -> Task | None:
         """Return the task whose rollback is still pending on the VM or image *id*, if any."""
-        tasks = self.unfinished()
-        return next((task for task in tasks if task.rollback_error and id in task.holds), None)
+        return self.all_pending_rollbacks().get(id)
+
+    def all_pending_rollbacks(self) -> dict[str, Task]:
+        """Return the first task with a pending rollback, by the id of each resource that it holds."""
+        failed = [task for task in self.unfinished() if task.rollback_error]
+        return {id: task for task in reversed(failed) for id in task.holds}
 
     def busy(self, id: str) -> str:
         """Return the kind of the task that holds the VM or image *id*, or an empty string."""

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.node_vms import DeletedVms, NodeVms
+    from novacron.api.operations.own_vms import EncodedOwnVms
     from novacron.api.operations.remote_vms import EncodedVms
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.availability.failover.requests import RecoverVm
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 class Cluster(Group):
     orchestrated = True
     _encoded: EncodedVms | None = None
+    _encoded_own: EncodedOwnVms | None = None
     _deleted: DeletedVms | None = None
 
     @operation("cluster.vm.list", "GET /cluster/vms", action="vm.read")
@@ -50,7 +52,11 @@ class Cluster(Group):
         page, inventory = caller.page, self._host.inventory
         if self._orchestration.context.is_standalone:
             if page is None:
-                return {"vms": list(vms.list(projects)), "elsewhere": [], "nodes": []}
+                return {
+                    "vms": self._own_entries(caller, vms.list(projects)),
+                    "elsewhere": [],
+                    "nodes": [],
+                }
             from novacron.api.operations.vm_pages import local_page
 
             return {"vms": local_page(page, vms, inventory, projects), "elsewhere": [], "nodes": []}
@@ -89,7 +95,20 @@ class Cluster(Group):
         if caller.takes_json_text and projects is None and request.fresh:
             self._encoded = self._encoded or remote_vms.EncodedVms()
             merge = self._encoded.encode
-        return {"vms": [*own], "elsewhere": merge(neighbours, lost), "nodes": nodes}
+        return {
+            "vms": self._own_entries(caller, own),
+            "elsewhere": merge(neighbours, lost),
+            "nodes": nodes,
+        }
+
+    def _own_entries(self, caller: Caller, vms: Sequence[responses.VmSummary]) -> Any:
+        """Return them as JSON text, unless a filter needs the entries themselves."""
+        if not caller.takes_json_text or caller.scope.listed is not None:
+            return [*vms]
+        from novacron.api.operations.own_vms import EncodedOwnVms
+
+        self._encoded_own = self._encoded_own or EncodedOwnVms()
+        return self._encoded_own.encode(vms)
 
     @operation("vm.name.history", "GET /cluster/former-vm-names", action="vm.read")
     @members(shows="former_names")

@@ -27,12 +27,14 @@ from novacron.orchestration.vms.protection import check_no_import_writes, check_
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.scheduling import CpuScheduling
 from novacron.orchestration.vms.secure_boot import describe_secure_boot
+from novacron.orchestration.vms.stored_summaries import StoredSummaries
 from novacron.orchestration.vms.views import (
     details,
     images_view,
     live_import_view,
     live_restore_view,
     summary,
+    with_run_state,
 )
 from novacron.pacing import clock, stalls
 from novacron.parsing.project_names import name_beside
@@ -78,6 +80,7 @@ class VmService:
         self.scheduling = CpuScheduling(host)
         self.password_expiry = PasswordExpiry(host)
         self._inventory = host.inventory
+        self._stored = StoredSummaries(host.inventory)
         self._pools = host.pools
         self._hypervisor = host.hypervisor
         self._cpu_warnings = CpuWarnings(host.hypervisor)
@@ -98,12 +101,14 @@ class VmService:
 
     def summarize(self, vms: Iterable[Vm]) -> Sequence[responses.VmSummary]:
         """Return the list entries of *vms*, sorted by name."""
-        busy = self._tasks.all_busy()
+        busy, pending = self._tasks.all_busy(), self._tasks.all_pending_rollbacks()
         accelerator = self._hypervisor.accelerator_name
         found = []
         for vm in sorted(vms, key=lambda vm: vm.name.lower()):
-            found.append(summary(vm, self._power, busy.get(vm.id, ""), accelerator))
-            self._add_node_and_failover(found[-1], vm, busy.get(vm.id, ""))
+            kind, state = busy.get(vm.id, ""), self._power.state(vm.id)
+            shown = with_run_state(self._stored.of(vm), vm, state, kind, accelerator)
+            self._add_node_and_failover(shown, vm, kind, pending.get(vm.id))
+            found.append(shown)
         return found
 
     def overview(self) -> JsonObject:
@@ -134,7 +139,9 @@ class VmService:
         for disk, view in zip(vm.disks, shown["disks"], strict=True):
             if needed := allocation.by_pool(self._pools, [disk]):
                 view["snapshot_bytes"] = needed.total()
-        self._add_node_and_failover(shown, vm, self._tasks.busy(vm.id))
+        self._add_node_and_failover(
+            shown, vm, self._tasks.busy(vm.id), self._tasks.pending_rollback(vm.id)
+        )
         copied_at = shown["replica"]["copied_at"] if shown["replica"] else None
         if (taken := vm.last_takeover()) and taken.why:
             shown["taken_why"] = taken.why
@@ -167,8 +174,9 @@ class VmService:
         vm = self._inventory.get(request.vm)
         return {"ssh_keys": [*vm.ssh_keys], "user_data": vm.user_data}
 
-    def _add_node_and_failover(self, shown: responses.VmSummary, vm: Vm, busy: str) -> None:
-        pending = self._tasks.pending_rollback(vm.id)
+    def _add_node_and_failover(
+        self, shown: responses.VmSummary, vm: Vm, busy: str, pending: Task | None
+    ) -> None:
         # That no QEMU runs here does not show that the VM is stopped.
         if not (busy or self._power.state(vm.id).has_qemu) and (doubt := self._fence.doubt(vm)):
             shown["state"], shown["why"] = "unknown", doubt

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Never, cast
 
 from novacron.orchestration.host.hooks import LiveRestores
 from novacron.orchestration.host.power import VmPower
+from novacron.orchestration.host.run_state import RunState
 from novacron.orchestration.vms.trial_views import trial_view
 from novacron.pacing import clock
 from novacron.parsing.project_names import project_of
@@ -69,30 +70,32 @@ _SETTING_NAMES = {
 
 
 def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.VmSummary:
-    state = power.state(vm.id)
-    guest = state.guest
-    started = guest.started_at if guest else None
+    return with_run_state(stored_summary(vm), vm, power.state(vm.id), busy, accelerator)
+
+
+def stored_summary(vm: Vm) -> responses.VmSummary:
+    """Return what *vm*'s record alone says: the summary of a stopped VM that has never run."""
     taken = vm.last_takeover()
-    shown: responses.VmSummary = {
+    return {
         "id": vm.id,
         "name": vm.name,
         "project": project_of(vm.name),
-        "state": guest.state if guest else _STATE_BY_EFFECT.get(holding_of(busy).effect, "stopped"),
-        "why": guest.why_with_pool(vm) if guest else state.waiting,
+        "state": "stopped",
+        "why": "",
         "image": vm.image,
-        "addresses": _addresses(vm, guest),
+        "addresses": _addresses(vm),
         "mac_addresses": [nic.mac for nic in vm.nics],
         # Earlier releases stored ports for bridged NICs, on which nothing listens.
         "publish": [
             port_view(port) for nic in vm.nics if nic.kind != "bridge" for port in nic.publish
         ],
         "networks": list(dict.fromkeys(nic.network for nic in vm.nics if nic.network)),
-        "uptime_seconds": None if started is None else max(0.0, clock.wall() - started),
-        "started_at": started,
-        "pid": guest.process.pid if guest else None,
-        "accelerator": accelerator if guest else None,
+        "uptime_seconds": None,
+        "started_at": None,
+        "pid": None,
+        "accelerator": None,
         "wanted": vm.wanted,
-        "restart_needed": vm.restart_needed and guest is not None,
+        "restart_needed": False,
         **cast("_ListedSettings", _vm_settings_as_json(vm, listed=True)),
         "replicate_seconds": vm.replicate_seconds or None,
         "taken_from": taken.node_name if taken else None,
@@ -100,16 +103,35 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.Vm
         "taken_replica_at": taken.replica_at if taken else None,
         "created_at": vm.created_at,
         "managed_by": vm.managed_by.get(vm.id),
-        "restarts": state.restarts,
-        "last_exit": state.last_exit,
+        "restarts": 0,
+        "last_exit": None,
     }
-    if state.failover_wait is not None and guest is None:
-        shown["failover_wait"] = state.failover_wait.to_json()
-    running = state.running_guest or vm
-    if running.cpus != vm.cpus:
-        shown["running_cpus"] = running.cpus
-    if running.memory_bytes != vm.memory_bytes:
-        shown["running_memory_bytes"] = running.memory_bytes
+
+
+def with_run_state(
+    stored: responses.VmSummary, vm: Vm, state: RunState, busy: str, accelerator: str
+) -> responses.VmSummary:
+    """Return a copy of *vm*'s *stored* summary, with what it is doing now."""
+    shown = stored.copy()
+    shown["restarts"], shown["last_exit"] = state.restarts, state.last_exit
+    if guest := state.guest:
+        shown["state"], shown["why"] = guest.state, guest.why_with_pool(vm)
+        shown["addresses"] = list(dict.fromkeys([*stored["addresses"], *guest.addresses]))
+        if (started := guest.started_at) is not None:
+            shown["uptime_seconds"], shown["started_at"] = max(0.0, clock.wall() - started), started
+        shown["pid"], shown["accelerator"] = guest.process.pid, accelerator
+        shown["restart_needed"] = vm.restart_needed
+    else:
+        shown["why"] = state.waiting
+        if busy:
+            shown["state"] = _STATE_BY_EFFECT.get(holding_of(busy).effect, "stopped")
+        if state.failover_wait is not None:
+            shown["failover_wait"] = state.failover_wait.to_json()
+    if running := state.running_guest:
+        if running.cpus != vm.cpus:
+            shown["running_cpus"] = running.cpus
+        if running.memory_bytes != vm.memory_bytes:
+            shown["running_memory_bytes"] = running.memory_bytes
     return shown
 
 
@@ -275,10 +297,8 @@ def _reserved_addresses(nic: Nic) -> list[str]:
     return [address for address in (nic.ipv4, nic.ipv6) if address]
 
 
-def _addresses(vm: Vm, guest: Guest | None) -> list[str]:
-    """Return the VM's reserved addresses, then the others that its agent reports."""
-    reserved = [address for nic in vm.nics for address in _reserved_addresses(nic)]
-    return list(dict.fromkeys([*reserved, *(guest.addresses if guest else ())]))
+def _addresses(vm: Vm) -> list[str]:
+    return list(dict.fromkeys(address for nic in vm.nics for address in _reserved_addresses(nic)))
 
 
 def _vm_settings_as_json(vm: Vm, *, listed: bool) -> dict[str, object]:

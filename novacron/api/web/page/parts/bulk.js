@@ -6,7 +6,7 @@ import { h, refresh } from "./dom.js";
 import { count, ORDER, someOf } from "./format.js";
 import { openNotification, waitForTask } from "./notices.js";
 import { shortName } from "./projects.js";
-import { button, list, note, usageBar, warning } from "./widgets.js";
+import { button, note, usageBar, warning } from "./widgets.js";
 
 const AT_ONCE = 8;
 const NAMES_WITHOUT_SCROLLING = 30;
@@ -19,7 +19,8 @@ export const bulkTitle = (verb, vms) => `${verb} ${vms.length === 1 ? shortName(
 /** Render all the VMs that a dialog is about, by node. */
 export function targetList(vms) {
   const nodes = [...Map.groupBy(vms, (vm) => vm.node)].sort(([a], [b]) => ORDER.compare(a, b));
-  const line = ([node, some]) => h("p", {}, h("strong", {}, `${count(some.length, "VM")} on ${node}: `), list(some.map((vm) => shortName(vm.name))));
+  const name = (vm, n, all) => [" ", h("span", { class: "name" }, shortName(vm.name), n < all.length - 1 && ",")];
+  const line = ([node, some]) => h("p", {}, h("strong", {}, `${count(some.length, "VM")} on ${node}:`), some.map(name));
   return h("div", { class: "targets", role: "group", "aria-label": "Affected VMs", tabindex: vms.length > NAMES_WITHOUT_SCROLLING && 0 }, nodes.map(line));
 }
 
