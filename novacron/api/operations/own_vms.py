@@ -12,7 +12,7 @@ from novacron.units import VmId
 if TYPE_CHECKING:
     from novacron import responses
 
-_UPTIME: Final = b',"uptime_seconds":'
+_UPTIME: Final = b'"uptime_seconds":'
 
 
 class _Row(Record):

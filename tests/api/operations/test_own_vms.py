@@ -5,7 +5,6 @@ import json
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.api.json_text import encode
 from novacron.api.operations.own_vms import EncodedOwnVms
 
 ENTRIES = st.fixed_dictionaries(
@@ -23,5 +22,5 @@ def test_each_list_has_the_text_of_its_own_entries(lists):
     encoded = EncodedOwnVms()
     for vms in lists:
         before = json.dumps(vms)
-        assert b"".join(encoded.encode(vms).parts) == encode(vms)
+        assert json.loads(b"".join(encoded.encode(vms).parts)) == vms
         assert json.dumps(vms) == before

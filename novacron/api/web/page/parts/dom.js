@@ -4,7 +4,13 @@ const SVG = new Set(["svg", "path"]);
 const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit", "onpointermove", "onpointerleave", "onkeydown", "onblur"];
 
 const isPresent = (value) => value != null && value !== false;
-const flattenChildren = (children) => [children].flat(Infinity).filter((one) => isPresent(one) && one !== "");
+
+// A page of a list has thousands of elements, and `flat(Infinity)` is slow.
+function flattenChildren(children, found = []) {
+  if (Array.isArray(children)) for (const child of children) flattenChildren(child, found);
+  else if (isPresent(children) && children !== "") found.push(children);
+  return found;
+}
 
 /** Create an element. `key` identifies it among its siblings across renders. */
 export function h(tag, attributes, ...children) {
@@ -33,16 +39,24 @@ function applyAttribute(element, name, value) {
 
 /** Patch `parent` to contain `children`, preserving focus, selection and input. */
 export function update(parent, children) {
-  const spare = [...parent.childNodes];
+  const spare = childrenOf(parent);
   const wanted = flattenChildren(children).map((child) => {
     const fresh = child instanceof Node ? child : new Text(child);
     const at = spare.findIndex((old) => old.key === fresh.key && old.nodeName === fresh.nodeName);
     return at < 0 ? fresh : patchNode(spare.splice(at, 1)[0], fresh);
   });
   for (const old of spare) old.remove();
-  wanted.forEach((node, at) => {
-    if (parent.childNodes[at] !== node) parent.insertBefore(node, parent.childNodes[at] ?? null);
-  });
+  let next = parent.firstChild;
+  for (const node of wanted) {
+    if (node === next) next = next.nextSibling;
+    else parent.insertBefore(node, next);
+  }
+}
+
+function childrenOf(parent) {
+  const children = [];
+  for (let child = parent.firstChild; child; child = child.nextSibling) children.push(child);
+  return children;
 }
 
 function patchNode(old, fresh) {
@@ -50,17 +64,18 @@ function patchNode(old, fresh) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return old;
   }
-  for (const { name } of [...old.attributes]) {
+  for (const name of old.getAttributeNames()) {
     // table-fit.js measures the layout of a table.
     if (!fresh.hasAttribute(name) && name !== "data-layout") old.removeAttribute(name);
   }
-  for (const { name, value } of fresh.attributes) {
+  for (const name of fresh.getAttributeNames()) {
+    const value = fresh.getAttribute(name);
     if (old.getAttribute(name) !== value) applyAttribute(old, name, value);
   }
-  for (const name of HANDLERS) old[name] = fresh[name];
+  for (const name of HANDLERS) if (old[name] !== fresh[name]) old[name] = fresh[name];
   if (old.type === "checkbox") old.checked = fresh.checked;
   // Custom elements manage their own children.
-  if (!old.localName.includes("-")) update(old, [...fresh.childNodes]);
+  if (!old.localName.includes("-")) update(old, childrenOf(fresh));
   if (old.hasAttribute("data-value")) showValue(old);
   return old;
 }

@@ -8,7 +8,10 @@
 /** Write one filter as it is typed. */
 export const term = (key, value) => (/[\s,]/.test(value) ? `${key}:"${value}"` : `${key}:${value}`);
 
-export const valuesOf = (filter, item) => [filter.of(item)].flat().filter(Boolean);
+export const valuesOf = (filter, item) => {
+  const found = filter.of(item);
+  return Array.isArray(found) ? found.filter(Boolean) : found ? [found] : [];
+};
 
 const VALUE = String.raw`(?:"[^"]*"?|[^\s,"]+)`;
 

@@ -41,8 +41,8 @@ export const listColumn = (title, of) => ({
   },
 });
 
-function dataCell(column, item) {
-  const cell = h("td", { class: columnClasses(column), "data-title": column.title }, withCommands((column.cell ?? column.value)(item)));
+function dataCell(column, classes, item) {
+  const cell = h("td", { class: classes, "data-title": column.title }, withCommands((column.cell ?? column.value)(item)));
   // One long name must not squeeze the other columns of every row.
   if (!column.end && !column.wraps && /\S{28}/.test(cell.firstChild?.textContent ?? "")) cell.classList.add("breaks");
   return cell;
@@ -50,11 +50,12 @@ function dataCell(column, item) {
 
 export function table(columns, items, emptyText, head = plainHead, key = "table") {
   if (!items.length) return empty(emptyText);
+  const classes = columns.map((column) => columnClasses(column) || null);
   const line = (item) =>
     h(
       "tr",
       { key: item.id ?? item.seq ?? item.name },
-      columns.map((column) => dataCell(column, item)),
+      columns.map((column, n) => dataCell(column, classes[n], item)),
     );
   const heads = h("thead", {}, h("tr", {}, columns.map(head)));
   const whole = h("table", {}, heads, h("tbody", {}, items.map(line)));
@@ -104,6 +105,8 @@ export class Listing {
   #matching = {};
   #choices = {};
   #texts = new WeakMap();
+  /** The addresses of the filter links of one render, in which many rows have the same. */
+  #links = new Map();
   #showsChooser = false;
 
   constructor(name, columns, sorted, { filters = [], prefix } = {}) {
@@ -133,7 +136,11 @@ export class Listing {
   admits = (key, item) => this.query.passes(item, this.query.termsOf(key));
 
   /** Render a link that narrows this list to one value of the filter `key`. */
-  filterLink = (key, value, text = value) => h("a", { href: addressWith(this.#parameters({ q: this.query.with(key, value) })) }, text);
+  filterLink = (key, value, text = value) => {
+    const name = `${key} ${value}`;
+    if (!this.#links.has(name)) this.#links.set(name, addressWith(this.#parameters({ q: this.query.with(key, value) })));
+    return h("a", { href: this.#links.get(name) }, text);
+  };
 
   /** Return the items that pass the filters and match the search, sorted. */
   found(items) {
@@ -210,6 +217,7 @@ export class Listing {
   /** `tools` stand beside the search, and `actions` in a line of their own. `instead` replaces the rows while they are unknown. */
   render(items, emptyText, tools, actions, instead) {
     const { query } = this;
+    this.#links.clear();
     const found = instead ? [] : this.found(items);
     const columns = this.#shownColumns();
     const [shown, pager] = paginate(found, this.#read("page"), (page) => this.#change({ page }));

@@ -104,8 +104,9 @@ export default () => {
     title: "VMs",
     pace: paceFor,
     load() {
+      const listed = get("/cluster/vms");
       loadUsage();
-      return get("/cluster/vms");
+      return listed;
     },
     render(listed) {
       checks.follow(listing.query.termsOf("promise").length > 0);
