@@ -1,6 +1,6 @@
 # Prometheus alert rules for NovaCron nodes. Load with rule_files in prometheus.yml; check with
 # `promtool check rules alerts.yaml`. The job of the scrape configuration must be called novacron.
-# Each node evaluates these rules as well: docs/guide/monitoring.md.
+# Each node evaluates these rules as well: docs/guide/monitoring.md. alertmanager.yaml groups their alerts.
 groups:
   - name: novacron-node
     rules:
@@ -40,12 +40,21 @@ groups:
           runbook: docs/runbook/dead-node.md
 
       - alert: NovaCronNodeUnknown
-        expr: novacron_cluster_nodes{status="unknown"} > 0
+        expr: novacron_node_unreachable == 1
         for: 5m
-        labels: {severity: warning}
+        labels: {severity: warning, status: unknown}
         annotations:
-          summary: "{{ $labels.instance }} cannot reach {{ $value }} of the other nodes"
-          description: The nodes may be down, or unreachable from this node only. `novacron nodes` shows which peers reach them.
+          summary: "{{ $labels.instance }} cannot reach {{ $labels.peer }}"
+          description: That node may be down, or unreachable from this node only. `novacron nodes` shows which peers reach it.
+          runbook: docs/runbook/alerts.md#nodes-are-missing
+
+      - alert: NovaCronNodeIsolated
+        expr: novacron_cluster_nodes{status="unknown"} > 1 unless on (instance) novacron_cluster_nodes{status!="unknown"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reaches none of the {{ $value }} other nodes"
+          description: Its host is cut off from the network, or all other hosts are down. Check its cable and switch port first.
           runbook: docs/runbook/alerts.md#nodes-are-missing
 
       - alert: NovaCronNetworkDown
@@ -264,7 +273,7 @@ groups:
         expr: time() - novacron_vm_takeover_timestamp_seconds < 900
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.vm }} on {{ $labels.instance }} was taken over from a lost node"
+          summary: "{{ $labels.vm }} on {{ $labels.instance }} was taken over from {{ $labels.peer }}"
           description: The VM boots as after a power cut. If it runs from a replica, writes since the last replication round are lost.
           runbook: docs/runbook/alerts.md#a-vm-failed-over
 

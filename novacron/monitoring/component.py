@@ -18,6 +18,7 @@ from novacron.component import (
     Health,
     HealthDepth,
     HealthState,
+    JsonObject,
     NodeState,
     NodeView,
     ObservableComponent,
@@ -39,6 +40,7 @@ from novacron.orchestration.frame.peers import PeerStartingError
 from novacron.pacing.retry import seconds_to_tick
 
 if TYPE_CHECKING:
+    from novacron.monitoring.alerts.notifiers import ActiveAlerts
     from novacron.monitoring.alerts.rules import RuleSet
     from novacron.monitoring.alerts.service import Alerting
     from novacron.monitoring.tracing import SpanExporter
@@ -132,6 +134,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         self._node.publish_address("metrics", address)
         if self._access is not None and self._access.available:
             self._peers = serve_on_demand(self._access.peers, ["alert.try"], self._prepare_trial)
+            self._access.peers.register_handler("alert.active", self._serve_active_alerts)
             self._trials = None
         if settings.tracing.endpoint:
             spans.set_sink(self._queue_span_for_export, settings.tracing.sample_ratio)
@@ -152,6 +155,17 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         if self._access is None or (trials := await self._load_trials()) is None:
             return []
         return await trials.run(name, f"alert receiver {name}", self._access.own)
+
+    async def _serve_active_alerts(self, node: str, body: JsonObject) -> JsonObject:
+        # The node that asks must not rely on one that evaluates no rules.
+        if self._alerting is None or self._server is None:
+            return {}
+        return (await self._alerting.report()).model_dump(mode="json")
+
+    async def _ask_peers_for_alerts(self) -> Mapping[str, ActiveAlerts]:
+        from novacron.monitoring.alerts.notifiers import ask_peers
+
+        return {} if self._peers is None else await ask_peers(self._peers)
 
     async def _prepare_trial(self) -> None:
         if self._node.state is NodeState.STARTING:
@@ -290,6 +304,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
             self._data.alerts,
             self._rule_set,
             cluster=ClusterRecords(self._state),
+            ask_peers=self._ask_peers_for_alerts,
         )
 
     async def _measure_event_loop_lag(self) -> None:

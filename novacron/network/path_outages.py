@@ -9,6 +9,7 @@ from typing import Final, get_args
 
 from novacron.network.members import Members
 from novacron.network.metrics import PATHS_DOWN
+from novacron.network.outage_location import ALL_NODES
 from novacron.network.paths import Paths
 from novacron.network.session import PeerSession
 from novacron.protocol.multipath import PathName
@@ -80,7 +81,7 @@ class PathOutages:
     def _report(self, name: PathName, node_ids: set[str]) -> None:
         nodes = self._format_nodes(node_ids)
         if name == "second" and self._listen_problem():
-            nodes = "all nodes"
+            nodes = ALL_NODES
         before = self._reported.pop(name, "")
         PATHS_DOWN.remove(name, before)
         if nodes:

@@ -17,6 +17,9 @@ class Alert(TypedDict):
     description: str
     runbook: str
     labels: dict[str, str]
+    group: NotRequired[str]
+    """The fault that it shares with other alerts of the list, such as `host node-b`."""
+    leads: NotRequired[Annotated[bool, "Whether it is the one alert that stands for its group."]]
 
 
 class AlertReceiver(TypedDict):

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
-from novacron.responses.condition import ConditionState, NodeCondition
+from novacron.responses.condition import ConditionReason, ConditionState, NodeCondition
 from novacron.responses.missing_nodes import MissingNodes
 from novacron.responses.node import MemberView
 from novacron.responses.plans import Planned, VmPromises
@@ -103,6 +103,12 @@ class RecoverableVm(TypedDict):
     replica_node: Annotated[str | None, "Name of the node with its replica, if it has one."]
 
 
+class Consequence(ConditionReason):
+    """A reason in a node's condition that follows from what a headline says."""
+
+    node: Annotated[str, "The name of that node."]
+
+
 class Headline(TypedDict):
     """Something that has happened to the cluster, in a few sentences for people."""
 
@@ -112,6 +118,9 @@ class Headline(TypedDict):
     remedy: Annotated[str, "What to do; may be empty."]
     nodes: Annotated[list[str], "Names of the nodes that it is about."]
     recoverable: Annotated[list[RecoverableVm], "Up to ten VMs for `vm.recover`."]
+    consequences: NotRequired[
+        Annotated[list[Consequence], "Worst first; absent if there are none."]
+    ]
 
 
 class ClusterNodes(TypedDict):

@@ -22,9 +22,9 @@ from tests.waiting import wait_until
 class Inbox(HTTPServer):
     """A webhook below /hook, the intake of an Alertmanager, and a collector of OTLP at /v1/traces."""
 
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
+    def __init__(self, host: str = "127.0.0.1") -> None:
+        super().__init__((host, 0), _Handler)
+        self.url = f"http://{host}:{self.server_port}"
         self.status = 200
         self.authorization: str | None = None
         self.messages: list[Any] = []
@@ -95,8 +95,11 @@ def _running(directory: Path, configuration: Any, *command: str) -> Iterator[htt
             process.kill()
 
 
-def alertmanager(directory: Path):
-    configuration = {"route": {"receiver": "nobody"}, "receivers": [{"name": "nobody"}]}
+def alertmanager(directory: Path, configuration: Any = None):
+    configuration = configuration or {
+        "route": {"receiver": "nobody"},
+        "receivers": [{"name": "nobody"}],
+    }
     options = ("--storage.path=data", "--cluster.listen-address=")
     return _running(directory, configuration, "prometheus-alertmanager", *options)
 

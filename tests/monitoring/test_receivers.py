@@ -13,6 +13,7 @@ from bench.processes import free_port
 from bench.servers.tls import Tls
 from novacron.config.schema import MonitoringSettings
 from novacron.monitoring.alerts.core import Alert
+from novacron.monitoring.alerts.notifiers import Share
 from novacron.monitoring.alerts.receivers import AlertReceiver, configured_alert_receivers
 from tests.integration.commands import run_here
 from tests.integration.node_process import DEADLINE
@@ -43,7 +44,7 @@ async def test_a_webhook_gets_changes_once_reminders_and_what_it_has_missed(mock
         webhook = receiver(webhook=f"{inbox.url}/hook")
         firing = {DOWN.key: DOWN, NOTE.key: NOTE}
         for alert in (DOWN, NOTE):
-            webhook.queue([alert])
+            webhook.queue([alert], firing, Share())
             await webhook.update(firing)
         [message] = inbox.messages
         assert [alert["annotations"]["summary"] for alert in message["alerts"]] == [SUMMARY]
@@ -51,7 +52,7 @@ async def test_a_webhook_gets_changes_once_reminders_and_what_it_has_missed(mock
         mock_clock.jump(4 * 3600)
         await webhook.update(firing)
         inbox.status = 503
-        webhook.queue([DOWN._replace(state="resolved", resolved_at=2e9)])
+        webhook.queue([DOWN._replace(state="resolved", resolved_at=2e9)], {}, Share())
         await webhook.update({})
         assert "503 Service Unavailable" in webhook.view()["error"]
         assert "/hook" not in str(webhook.view())

@@ -45,7 +45,7 @@ class Host(Machine):
         self.namespace = lab.namespace("host")
         cable = lab.veth(router, self.namespace)
         self.namespace.configure(f"route add default via {cable.address_a}")
-        self.address = cable.address_b
+        self.address, self.gateway = cable.address_b, cable.address_a
         self.former_log: list[Any] = []
         """Of the last run that stopped cleanly, which alone can tell why that stop went wrong."""
         self.release: Path | None = None
@@ -164,8 +164,8 @@ class Site:
         self._pool.mkdir()
         self._prepare_guests(stack, root)
         lab = lab or stack.enter_context(Lab())
-        self._router = lab.namespace("router")
-        self._router.sysctl({"net.ipv4.ip_forward": 1})
+        self.router = lab.namespace("router")
+        self.router.sysctl({"net.ipv4.ip_forward": 1})
         settings |= {
             "vm.pools": json.dumps({"team": str(self._pool)}),
             "vm.shared_pools": '["team"]',
@@ -175,7 +175,7 @@ class Site:
             "api.request_timeout": "120",
         }
         self.hosts = [
-            self.host_type(lab, self._router, root, number, **settings)
+            self.host_type(lab, self.router, root, number, **settings)
             for number in range(first, first + count)
         ]
         for host in self.hosts:
@@ -208,9 +208,9 @@ class Site:
     def cut(self, ways: Iterable[tuple[Host, Host]]) -> Iterator[None]:
         """What the first of each pair sends to the second vanishes."""
         rules = [f"from {one.address} to {other.address} blackhole" for one, other in ways]
-        self._router.configure(*(f"rule add {rule}" for rule in rules))
+        self.router.configure(*(f"rule add {rule}" for rule in rules))
         yield
-        self._router.configure(*(f"rule delete {rule}" for rule in rules))
+        self.router.configure(*(f"rule delete {rule}" for rule in rules))
 
     def without(self, hosts: Collection[Host]) -> list[Host]:
         return [host for host in self.hosts if host not in hosts]

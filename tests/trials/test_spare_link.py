@@ -14,6 +14,7 @@ from tests.trials.site import PATIENCE, Host, Site
 
 pytestmark = [needs_lab, soak_only]
 
+SECOND_SUBNET = "10.78.0.0/24"
 TROUBLE = ("peer session lost", "gossip mode", "fenced")
 """Not a failed heartbeat: the one in flight at a cut may time out, and the lease outlasts that."""
 

@@ -116,6 +116,8 @@ class ClusterReader:
     async def read_merged_alerts(
         self, local: Local[responses.AlertList]
     ) -> responses.ClusterAlerts:
+        from novacron.monitoring.alerts.grouping import with_groups
+
         requests = dict.fromkeys(self._nodes, Nothing())
         found = await self._gather(
             "alert.list", requests, local, _tag_alerts_with_node, TIMEOUT_SECONDS
@@ -123,7 +125,7 @@ class ClusterReader:
         parts = [found.parts[node] for node in sorted(found.parts, key=lambda node: node.name)]
         alerts = sorted((one for part in parts for one in part["alerts"]), key=_alert_sort_key)
         return {
-            "alerts": alerts,
+            "alerts": with_groups(alerts),
             "receivers": [one for part in parts for one in part["receivers"]],
             "problems": [one for part in parts for one in part["problems"]],
             "missing_nodes": found.missing_nodes_to_json(),

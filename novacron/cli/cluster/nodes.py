@@ -14,6 +14,7 @@ from novacron.cli.output.condition import (
     format_reasons,
     format_storage,
     headline_essence,
+    without_consequences,
     without_space,
 )
 from novacron.cli.output.progress import format_size
@@ -54,7 +55,9 @@ def list_cluster_nodes(args: argparse.Namespace) -> int:
         format_headlines(headlines),
         shown,
         format_storage(conditions),
-        format_reasons(conditions),
+        format_reasons(
+            [(name, without_consequences(name, one, headlines)) for name, one in conditions]
+        ),
     )
     return print_result(args, response, "\n\n".join(filter(None, blocks)))
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from novacron.cli.calls import Call, Columns
@@ -31,17 +31,25 @@ def _format_alerts(
     response: responses.AlertList | responses.ClusterAlerts, *, merged: bool
 ) -> Iterator[str]:
     node = ["node"] if merged else []
+    grouped = _leads_first(response["alerts"])
     rows = [
-        [one["name"], *map(one.get, node), one["state"], one["severity"], since, one["summary"]]
-        for one in response["alerts"]
+        [
+            f"- {one['name']}" if is_below else one["name"],
+            *map(one.get, node),
+            one["state"],
+            one["severity"],
+            since,
+            one["summary"],
+        ]
+        for one, is_below in grouped
         for since in [format_relative(one["since"])]
     ]
     none = "no alerts on the nodes that responded" if response.get("missing_nodes") else "no alerts"
     yield table(("alert", *node, "state", "severity", "since", "summary"), rows) if rows else none
     advice = [
         f"{one['name']}: {one['description']}" + (one["runbook"] and f" See {one['runbook']}")
-        for one in response["alerts"]
-        if one["state"] == "firing" and one["description"]
+        for one, is_below in grouped
+        if one["state"] == "firing" and one["description"] and not is_below
     ]
     problems = [
         one if isinstance(one, str) else f"{one['node']}: {one['problem']}"
@@ -54,6 +62,25 @@ def _format_alerts(
     ]
     if notes := dict.fromkeys([*missing_notes(response, "alerts"), *advice, *problems, *failures]):
         yield from ("", *map(cell, notes), *see_lines(*advice, start="see: "))
+
+
+def _leads_first(alerts: Sequence[responses.Alert]) -> list[tuple[responses.Alert, bool]]:
+    """Return each alert and whether it stands below the one before it that leads its group."""
+    # A member of a project may see an alert, but not the one that leads it.
+    below: dict[str, list[responses.Alert]] = {
+        one["group"]: [] for one in alerts if one.get("leads")
+    }
+    tops = []
+    for one in alerts:
+        if not one.get("leads") and one.get("group") in below:
+            below[one["group"]].append(one)
+        else:
+            tops.append(one)
+    return [
+        (one, one is not top)
+        for top in tops
+        for one in (top, *(below[top["group"]] if top.get("leads") else ()))
+    ]
 
 
 def _rule_row(one: responses.AlertRule) -> list[object]:
@@ -79,7 +106,7 @@ COMMANDS = [
         {"novacron alerts": ""},
         Command(
             "list - List firing and pending alerts",
-            "List a node's alerts with their remedies, and any rules or receivers that are failing.",
+            "List a node's alerts with their remedies, and any rules or receivers that are failing.\nAn alert that begins with - follows from the same fault as the one above it.",
             {"novacron alerts list --cluster": "on all nodes", "novacron alerts list --json": ""},
             list_alerts,
             all_nodes_option("alerts"),

@@ -19,6 +19,7 @@ from novacron.cli.output.condition import (
     format_reasons,
     format_storage,
     headline_essence,
+    without_consequences,
     without_space,
 )
 from novacron.cli.output.progress import format_seconds
@@ -42,14 +43,14 @@ def show_node_status(args: argparse.Namespace) -> int:
     condition = None if is_member else _read_condition(client)
     # They cost a query of all nodes, so scripts get them only from `nodes`.
     is_up = response.get("state") in ("ready", "degraded")
-    headlines = _read_headlines(client) if is_up and not is_silent(args) else []
+    own, headlines = _read_headlines(client) if is_up and not is_silent(args) else ("", [])
     if args.watch:
         clocks = dict.fromkeys(("uptime_seconds", "host_uptime_seconds"))
         news = {"condition": without_space(condition), "headlines": headline_essence(headlines)}
         args.essence = {**response, **clocks, **news}
     hidden = _HIDDEN_FROM_MEMBERS if is_member else ()
     shown = {name: value for name, value in response.items() if name not in hidden}
-    conditions = [("", condition)] if condition else []
+    conditions = [("", without_consequences(own, condition, headlines))] if condition else []
     blocks = (
         format_headlines(headlines),
         pairs(_status_fields({"condition": condition["state"], **shown} if condition else shown)),
@@ -82,16 +83,17 @@ def _read_condition(client: NodeClient) -> responses.NodeCondition | None:
     return condition
 
 
-def _read_headlines(client: NodeClient) -> list[responses.Headline]:
+def _read_headlines(client: NodeClient) -> tuple[str, list[responses.Headline]]:
+    """Return the node's name, if the headlines need it, and the headlines."""
     try:
         listed: responses.ClusterNodes = client.get(
             "cluster/nodes", timeout_seconds=HEADLINE_TIMEOUT_SECONDS
         )
     except (ResourceMissingError, NodeDeniedError, NodeBusyError):
-        return []  # An older release, or a node with VMs disabled.
+        return "", []  # An older release, or a node with VMs disabled.
     except ApiError as error:
         text = f"The other nodes could not be checked: {error.why or error.what}."
-        return [
+        return "", [
             {
                 "code": "unchecked",
                 "severity": "warning",
@@ -101,7 +103,7 @@ def _read_headlines(client: NodeClient) -> list[responses.Headline]:
                 "recoverable": [],
             }
         ]
-    return listed.get("headlines", [])
+    return next((one["name"] for one in listed["nodes"]), ""), listed.get("headlines", [])
 
 
 def _unknown_condition(code: str, why: str) -> responses.NodeCondition:

@@ -16,20 +16,41 @@ if TYPE_CHECKING:
     from novacron import responses
 
 _TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")
+MAX_CONSEQUENCES = 8
 
 
 def format_headlines(headlines: Sequence[responses.Headline]) -> str:
     """Format what has happened, with local times, and then what to do about absent nodes."""
-    lines = [cell(_TIME.sub(_local_time, one["text"])) for one in headlines]
+    lines = [
+        line
+        for one in headlines
+        for line in (cell(_TIME.sub(_local_time, one["text"])), *_consequence_lines(one))
+    ]
     # The remedies of the others stand with the reasons of their nodes.
-    of_nodes = [one for one in headlines if one["code"].startswith("node.")]
+    of_nodes = [one for one in headlines if one["code"].startswith(("node.", "network."))]
     advice = [one["remedy"] for one in of_nodes if one["remedy"]]
+    below = [reason for one in headlines for reason in one.get("consequences", ())]
+    advice += {
+        one["remedy"]: None for one in below if one["severity"] == "critical" and one["remedy"]
+    }
     for one in of_nodes:
         for vm in one["recoverable"][:1]:
             names = ", ".join(other["name"] for other in one["recoverable"])
             command = f"novacron vm recover {vm['name']} --on {vm['replica_node'] or 'NODE'}"
             advice.append(f"if {vm['node']} is off, recover {names}: {command} --node-is-off")
     return "\n".join([*lines, *(f"  do:  {cell(one)}" for one in advice), *see_lines(*advice)])
+
+
+def _consequence_lines(headline: responses.Headline) -> list[str]:
+    nodes: dict[str, list[str]] = {}
+    for reason in headline.get("consequences", ()):
+        nodes.setdefault(reason["text"], []).append(reason["node"])
+    lines = [cell(f"on {', '.join(names)}: {text}") for text, names in nodes.items()]
+    if len(lines) > MAX_CONSEQUENCES + 1:
+        lines[MAX_CONSEQUENCES:] = [
+            f"and {len(lines) - MAX_CONSEQUENCES} more; see `novacron nodes --json`"
+        ]
+    return [f"  - {line}" for line in lines]
 
 
 def _local_time(stamp: re.Match[str]) -> str:
@@ -48,6 +69,17 @@ def headline_essence(headlines: Sequence[responses.Headline]) -> object:
         )
         for one in headlines
     ]
+
+
+def without_consequences(
+    node: str, condition: responses.NodeCondition, headlines: Sequence[responses.Headline]
+) -> responses.NodeCondition:
+    """Return the *condition* of *node* without the reasons that stand below the *headlines*."""
+    below = {
+        (one["node"], one["text"]) for line in headlines for one in line.get("consequences", ())
+    }
+    reasons = [one for one in condition["reasons"] if (node, one["text"]) not in below]
+    return {**condition, "reasons": reasons}
 
 
 def format_reasons(conditions: Sequence[tuple[str, responses.NodeCondition]]) -> str:

@@ -135,7 +135,7 @@ class ClusterReceivers:
             self._restore()
         if self._receivers and self._cluster.is_starting:
             return list(self._receivers.values())
-        served = await _destinations_of(configured) if self._cluster.view(RECEIVERS) else set()
+        served = await destinations_of(configured) if self._cluster.view(RECEIVERS) else set()
         records, current = self._cluster.view(RECEIVERS), {}
         if not self._cluster.is_complete:
             # A lost replica is empty until a quorum responds, and the queues must outlast that.
@@ -223,7 +223,7 @@ def not_loaded_error() -> DeliveryError:
     )
 
 
-async def _destinations_of(configured: Sequence[AlertReceiver]) -> set[Destination]:
+async def destinations_of(configured: Sequence[AlertReceiver]) -> set[Destination]:
     """Return where the receivers deliver. One whose secret is unreadable delivers nowhere."""
     found: set[Destination] = set()
     with trio.move_on_after(LOCAL_READ_SECONDS):

@@ -25,6 +25,7 @@ from novacron.log.formatters import timestamp
 from novacron.log.redaction import mask
 from novacron.monitoring import delivery
 from novacron.monitoring.alerts.core import SEVERITIES, Alert
+from novacron.monitoring.alerts.notifiers import Share
 from novacron.monitoring.alerts.promql import Labels
 from novacron.monitoring.alerts.state_file import ReceiverState
 from novacron.pacing import clock
@@ -37,6 +38,9 @@ log = logging.getLogger("novacron.alerts")
 
 MAX_UNSENT = 1000  # changes queued for an unavailable receiver; older ones are dropped
 RESEND_SECONDS = 60.0
+MIN_LINGER_SECONDS = 30.0
+"""The alerts of one fault end one by one. One that is left waits two intervals, and at least this
+long, before it counts as having outlasted its cause."""
 ALERTMANAGER_PATH = "/api/v2/alerts"
 
 Kind = Literal["webhook", "mail", "alertmanager"]
@@ -55,6 +59,7 @@ class AlertReceiver(ABC):
 
     kind: Kind
     name = ""  # only a receiver of the cluster has one
+    groups_alerts = False  # whether it gets all alerts of a fault, because it groups them itself
 
     def __init__(self, settings: MonitoringSettings, node: str, target: str, url: str = "") -> None:
         # Key in the state file; a digest, since a URL may be a secret.
@@ -65,6 +70,9 @@ class AlertReceiver(ABC):
         self._repeat_seconds = settings.alerts.repeat
         self._min_rank = SEVERITIES.index(settings.alerts.min_severity)
         self._unsent: dict[Labels, Alert] = {}
+        self._withheld: dict[Labels, float] = {}  # until when, on Trio's clock
+        self._linger_seconds = max(MIN_LINGER_SECONDS, 2 * settings.alerts.interval)
+        self._below: Mapping[Labels, Sequence[str]] = {}
         self._remind_at = -math.inf
         self._notified_at: float | None = None
         self._sent_at: float | None = None
@@ -92,25 +100,55 @@ class AlertReceiver(ABC):
 
     def persistent_state(self) -> ReceiverState:
         """Return the receiver's unsent alerts and last notification time, for saving."""
-        return ReceiverState(list(self._unsent.values()), self._notified_at)
+        return ReceiverState(list(self._unsent.values()), self._notified_at, [*self._withheld])
 
     def restore(self, state: ReceiverState) -> None:
         """Continue from the *state* of the node's previous run."""
-        self.queue(state.unsent)
+        self._enqueue(state.unsent)
+        self._withheld = dict.fromkeys(state.withheld, trio.current_time() + self._linger_seconds)
         self._notified_at = state.notified_at
         if state.notified_at is not None:
             elapsed = max(0.0, clock.wall() - state.notified_at)
             self._remind_at = trio.current_time() + self._repeat_seconds - elapsed
 
-    def queue(self, changed: Sequence[Alert]) -> None:
-        """Queue changed alerts for the next :meth:`update`."""
+    @property
+    def is_failing(self) -> bool:
+        return bool(self._failure)
+
+    def has_sent(self, alert: Alert) -> bool:
+        """Return whether the receiver has been notified that *alert* fires."""
+        is_waiting = alert.key in self._unsent or alert.key in self._withheld
+        is_due = alert.state == "firing" and alert.rank >= self._min_rank
+        return is_due and not is_waiting and self._notified_at is not None
+
+    def queue(self, changed: Sequence[Alert], firing: Mapping[Labels, Alert], share: Share) -> None:
+        """Queue *changed* alerts for the next :meth:`update`, but not those that another stands for.
+
+        An alert that was sent or tried is followed to its end. Of a withheld one, the receiver
+        hears only if it outlasts its cause.
+        """
+        now, self._below = trio.current_time(), share.below
+        news = {alert.key for alert in changed} | self._withheld.keys()
+        for key in firing.keys() & share.withheld:
+            if key in news or (self._notified_at is None and key not in self._unsent):
+                self._withheld[key] = now + self._linger_seconds
+        self._enqueue([alert for alert in changed if alert.key not in self._withheld])
+        waiting = {key: until for key, until in self._withheld.items() if key in firing}
+        self._enqueue([firing[key] for key, until in waiting.items() if until <= now])
+        self._withheld = {key: until for key, until in waiting.items() if until > now}
+
+    def _enqueue(self, changed: Sequence[Alert]) -> None:
         self._unsent |= {alert.key: alert for alert in changed if alert.rank >= self._min_rank}
         self._unsent = dict(list(self._unsent.items())[-MAX_UNSENT:])
 
     async def update(self, firing: Mapping[Labels, Alert]) -> None:
         """Send the queued and *firing* alerts if anything changed or a reminder is due."""
         changed = dict(self._unsent)
-        severe_enough = {key: one for key, one in firing.items() if one.rank >= self._min_rank}
+        severe_enough = {
+            key: self._with_consequences(one)
+            for key, one in firing.items()
+            if one.rank >= self._min_rank and key not in self._withheld
+        }
         alerts = list((changed | severe_enough).values())
         due = changed or trio.current_time() >= self._remind_at
         if alerts and due and await self.send(alerts):
@@ -119,6 +157,11 @@ class AlertReceiver(ABC):
                 trio.current_time() + self._repeat_seconds,
                 clock.wall(),
             )
+
+    def _with_consequences(self, alert: Alert) -> Alert:
+        if not (below := self._below.get(alert.key)):
+            return alert
+        return alert._replace(annotations=alert.annotations | {"consequences": "\n".join(below)})
 
     async def test(self, alert: Alert) -> None:
         """Send a test *alert* now. A failure is retried, so that the error can clear."""
@@ -202,7 +245,9 @@ class Webhook(HttpReceiver):
             "externalURL": "",
             "truncatedAlerts": 0,
             "alerts": records,
-            "text": html.escape("\n".join(map(_format_alert_headline, alerts)), quote=False),
+            "text": html.escape(
+                "\n".join(map(_format_alert_with_consequences, alerts)), quote=False
+            ),
         }
         await self._endpoint.post(json.dumps(message).encode(), "application/json")
 
@@ -211,6 +256,7 @@ class Alertmanager(HttpReceiver):
     """Sends all severities to an Alertmanager, and repeats them so that they do not expire."""
 
     kind = "alertmanager"
+    groups_alerts = True
 
     def __init__(
         self, settings: MonitoringSettings, node: str, endpoint: delivery.Endpoint
@@ -282,8 +328,9 @@ class MailReceiver(AlertReceiver):
         for alert in alerts:
             facts = {**alert.annotations, "since": timestamp(alert.since), **alert.labels}
             facts.pop("summary", None)
+            facts.pop("consequences", None)
             lines += [
-                _format_alert_headline(alert),
+                _format_alert_with_consequences(alert),
                 *(f"  {name}: {text}" for name, text in facts.items()),
                 "",
             ]
@@ -345,6 +392,11 @@ def _make_alert_http_endpoint(
     return delivery.Endpoint(
         url, f"monitoring.alerts.{key}", login, settings.ca_certificate, path, proxy=settings.proxy
     )
+
+
+def _format_alert_with_consequences(alert: Alert) -> str:
+    below = alert.annotations.get("consequences", "").splitlines()
+    return "\n  - ".join([_format_alert_headline(alert), *below])
 
 
 def _format_alert_headline(alert: Alert) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -12,9 +12,15 @@ import trio
 from novacron.config.schema import MonitoringSettings
 from novacron.errors import ConflictError, MonitoringError
 from novacron.monitoring import exposition
-from novacron.monitoring.alerts import receivers, rules
-from novacron.monitoring.alerts.cluster_receivers import ClusterReceivers, not_loaded_error
-from novacron.monitoring.alerts.core import Alert, AlertEvaluator
+from novacron.monitoring.alerts import notifiers, receivers, rules
+from novacron.monitoring.alerts.cluster_receivers import (
+    ClusterReceivers,
+    destinations_of,
+    not_loaded_error,
+)
+from novacron.monitoring.alerts.core import SEVERITIES, Alert, AlertEvaluator
+from novacron.monitoring.alerts.grouping import GROUPED, with_groups
+from novacron.monitoring.alerts.notifiers import ActiveAlert, ActiveAlerts, Share
 from novacron.monitoring.alerts.promql import Labels
 from novacron.monitoring.alerts.state_file import AlertState, AlertStateFile
 from novacron.monitoring.series import Series
@@ -41,7 +47,8 @@ class Alerting:
     """Evaluates and delivers the alerts of a *node* that started at *since*.
 
     The constructor blocks, reading the saved alerts and, unless *rule_set* is given, the rules.
-    The receivers are those of *settings*, and those in the records of *cluster*.
+    The receivers are those of *settings*, and those in the records of *cluster*. *ask_peers*
+    returns the other nodes' alerts, by name.
     """
 
     def __init__(
@@ -54,7 +61,11 @@ class Alerting:
         rule_set: rules.RuleSet | None = None,
         *,
         cluster: ClusterRecords | None = None,
+        ask_peers: Callable[[], Awaitable[Mapping[str, ActiveAlerts]]] | None = None,
     ) -> None:
+        self._ask_peers = ask_peers
+        self._min_rank = SEVERITIES.index(settings.alerts.min_severity)
+        self._undecided: set[Labels] = set()
         self._interval = settings.alerts.interval
         self._node = node
         self._series = series
@@ -134,14 +145,59 @@ class Alerting:
             changed = await trio.to_thread.run_sync(
                 self._evaluate_rules_on_metrics, now, self._series(), held
             )
-        for receiver in self._receivers:
-            receiver.queue(changed)
         self._evaluated_at = now
         self._evaluated.set()
+        self._undecided = {alert.key for alert in changed}
+        shares: dict[str, Share] = {}
+        try:
+            shares = await self._read_shares()
+        finally:
+            # Also if the component stops meanwhile, as the rules report a change only once.
+            firing, self._undecided = self._evaluation.firing_alerts(), set()
+            for receiver in self._receivers:
+                receiver.queue(changed, firing, shares.get(receiver.id, Share()))
         for alert in changed:
             level = logging.WARNING if alert.state == "firing" and alert.rank else logging.INFO
             log.log(level, "%s: %s", alert.state, alert.summary, extra={"alert": alert.name})
         return changed
+
+    async def _read_shares(self) -> dict[str, Share]:
+        """Return what this node has to tell each receiver, by id, of the faults that others see."""
+        if all(alert.name not in GROUPED for alert in self._evaluation.firing_alerts().values()):
+            return {}
+        if not (audiences := await self._audiences()):
+            return {}
+        others = await self._ask_peers() if self._ask_peers else {}
+        reports = {**others, self._node: self._report(audiences)}
+        return {
+            receiver.id: notifiers.share_of(self._node, audience, reports)
+            for receiver, audience in audiences.items()
+        }
+
+    async def _audiences(self) -> dict[receivers.AlertReceiver, str]:
+        return {
+            receiver: audience
+            for receiver in self._receivers
+            if not receiver.groups_alerts
+            and (audience := notifiers.audience_of(await destinations_of([receiver])))
+        }
+
+    async def report(self) -> ActiveAlerts:
+        """Return what another node needs to decide which of the two notifies a receiver."""
+        return self._report(await self._audiences())
+
+    def _report(self, audiences: Mapping[receivers.AlertReceiver, str]) -> ActiveAlerts:
+        def notified_of(alert: Alert) -> list[str]:
+            if alert.key in self._undecided:
+                return []
+            return [audience for one, audience in audiences.items() if one.has_sent(alert)]
+
+        active = [alert for alert in self._evaluation.active.values() if alert.name in GROUPED]
+        return ActiveAlerts(
+            alerts=tuple(ActiveAlert.of(alert, notified_of(alert)) for alert in active),
+            audiences=frozenset(name for one, name in audiences.items() if not one.is_failing),
+            min_rank=self._min_rank,
+        )
 
     def _evaluate_rules_on_metrics(
         self, now: float, series: list[Series], held: set[Labels]
@@ -166,20 +222,21 @@ class Alerting:
         await self._evaluated.wait()
         active = self._evaluation.active.values()
         unsaved = [self._file.failure] if self._file.failure else []
+        listed: list[responses.Alert] = [
+            {
+                "name": alert.name,
+                "state": "firing" if alert.state == "firing" else "pending",
+                "severity": alert.labels.get("severity", ""),
+                "since": alert.since,
+                "summary": alert.summary,
+                "description": alert.annotations.get("description", ""),
+                "runbook": alert.annotations.get("runbook", ""),
+                "labels": alert.labels,
+            }
+            for alert in sorted(active, key=lambda one: (one.state, -one.rank, one.since))
+        ]
         return {
-            "alerts": [
-                {
-                    "name": alert.name,
-                    "state": "firing" if alert.state == "firing" else "pending",
-                    "severity": alert.labels.get("severity", ""),
-                    "since": alert.since,
-                    "summary": alert.summary,
-                    "description": alert.annotations.get("description", ""),
-                    "runbook": alert.annotations.get("runbook", ""),
-                    "labels": alert.labels,
-                }
-                for alert in sorted(active, key=lambda one: (one.state, -one.rank, one.since))
-            ],
+            "alerts": with_groups(listed),
             "evaluated_at": self._evaluated_at,
             "receivers": [receiver.view() for receiver in self._receivers],
             "problems": [*self.problems, *self._evaluation.problems, *unsaved],

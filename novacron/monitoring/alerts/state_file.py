@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ import trio
 from novacron.durable import write_durably
 from novacron.files import documents
 from novacron.monitoring.alerts.core import Alert
+from novacron.monitoring.alerts.promql import Labels
 from novacron.record import Record
 
 log = logging.getLogger("novacron.alerts")
@@ -21,6 +23,7 @@ WRITE_TIMEOUT_SECONDS = 5.0  # a hung disk must not delay the alert about it
 class ReceiverState(Record):
     unsent: list[Alert]
     notified_at: float | None  # seconds since the epoch; None if a notification is due now
+    withheld: Sequence[Labels] = ()  # firing alerts that another one stands for
 
 
 class AlertState(Record):
@@ -43,7 +46,11 @@ class AlertStateFile:
         try:
             body = documents.decode(self._path.read_bytes())
             receivers = {
-                id: ReceiverState(_parse_stored_alerts(one["unsent"]), one["notified_at"])
+                id: ReceiverState(
+                    _parse_stored_alerts(one["unsent"]),
+                    one["notified_at"],
+                    [frozenset(dict(labels).items()) for labels in one.get("withheld", ())],
+                )
                 for id, one in body["receivers"].items()
             }
             state = AlertState(_parse_stored_alerts(body["active"]), receivers)
@@ -81,7 +88,11 @@ class AlertStateFile:
     def _write(self, state: AlertState) -> None:
         """Durably write the alert state as checksummed JSON. Blocks."""
         receivers = {
-            id: one._asdict() | {"unsent": [alert._asdict() for alert in one.unsent]}
+            id: one._asdict()
+            | {
+                "unsent": [alert._asdict() for alert in one.unsent],
+                "withheld": [dict(labels) for labels in one.withheld],
+            }
             for id, one in state.receivers.items()
         }
         active = [alert._asdict() for alert in state.active]
@@ -101,7 +112,7 @@ def _comparison_key(state: AlertState) -> object:
         return {(alert.key, alert.state, alert.since) for alert in alerts}
 
     return alert_comparison_keys(state.active), {
-        id: (alert_comparison_keys(one.unsent), one.notified_at)
+        id: (alert_comparison_keys(one.unsent), one.notified_at, set(one.withheld))
         for id, one in state.receivers.items()
-        if one.unsent or one.notified_at is not None
+        if one.unsent or one.withheld or one.notified_at is not None
     }

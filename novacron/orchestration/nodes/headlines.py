@@ -11,7 +11,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Literal
 
-from novacron.orchestration.nodes.condition import worst
+from novacron.orchestration.nodes import consequences
+from novacron.orchestration.nodes.condition import WORST_FIRST, worst
+from novacron.orchestration.nodes.consequences import NO_QUORUM, NetworkFault, is_about_quorum
 from novacron.record import Record
 
 if TYPE_CHECKING:
@@ -48,7 +50,6 @@ _FATES: Final[Sequence[Fate]] = (
 )
 _OUTAGES: Final[Mapping[Absence, responses.Outage]] = {"down": "down", "stopped": "stopped"}
 _CAUSES_FIRST: Final = ("disk", "pool", "host", "cluster", "kvm", "component", "vm", "alert")
-_NO_QUORUM: Final = "cannot reach a quorum"
 
 
 class AffectedVm(Record):
@@ -107,7 +108,9 @@ def describe_situation(
         for index, node in enumerate(nodes)
         if not node.responds
     }
-    can_recover = not is_member and not any(map(_is_about_quorum, _critical_reasons(own)))
+    up = [node for node in nodes if node.responds]
+    reasons = [] if is_member else _reasons(up)
+    can_recover = not is_member and not any(is_about_quorum(one) for one in _reasons([own]))
     outages = [
         _outage_headline(absence, group, own, of_some_vms=of_some_vms, can_recover=can_recover)
         for absence in _ABSENCES
@@ -116,11 +119,19 @@ def describe_situation(
                 nodes[index]
                 for index, found in absences.items()
                 if found == absence and (nodes[index].vms or not is_member)
-            ]
+            ],
+            # Probably one cable, and that of this node.
+            at_most=1 if absence == "cut_off" else MAX_SEPARATE,
         )
     ]
-    up = [node for node in nodes if node.responds]
-    headlines = [*outages, *([] if is_member else _findings(up)), *_returns(up, now)]
+    absent = {nodes[index].name for index in absences}
+    for outage in outages:
+        reasons = _explain_by_outage(outage, reasons, own.name, absent)
+    networks = []
+    for fault in consequences.network_faults(reasons):
+        networks.append(_network_headline(fault))
+        reasons = [one for one in reasons if one not in fault.consequences]
+    headlines = [*outages, *networks, *_findings(reasons), *_returns(up, now)]
     if is_member:
         headlines = [{**one, "remedy": ""} for one in headlines]
     elif drained := [node.name for node in up if node.is_drained]:
@@ -144,9 +155,9 @@ def _absence(node: NodeFacts, own: str, *, has_majority: bool) -> Absence:
     return "down" if has_majority or node.is_fenced else "cut_off"
 
 
-def _groups(nodes: Sequence[NodeFacts]) -> list[list[NodeFacts]]:
+def _groups(nodes: Sequence[NodeFacts], at_most: int = MAX_SEPARATE) -> list[list[NodeFacts]]:
     ordered = sorted(nodes, key=lambda node: (node.heard_at or 0.0, node.name))
-    return [ordered] if len(ordered) > MAX_SEPARATE else [[node] for node in ordered]
+    return [ordered] if len(ordered) > at_most else [[node] for node in ordered]
 
 
 def _outage_headline(
@@ -225,6 +236,8 @@ def _outage_remedy(absence: Absence, nodes: Sequence[NodeFacts]) -> str:
     if absence == "silent":
         return f"if this lasts, check the load and the power of {names}; see runbook dead-node"
     remedy = f"start {names}; if {'it' if is_one else 'one'} cannot return, see runbook dead-node"
+    if absence == "cut_off":
+        remedy = f"check this host's network, or else {remedy}"
     if doubtful := next((node.name for node in nodes if node.in_doubt), None):
         return f"{remedy}. Nothing fails over until you confirm a loss with `novacron node remove {doubtful}`"
     return remedy
@@ -280,22 +293,66 @@ def _predicate(vms: Sequence[AffectedVm], nodes: Sequence[str]) -> str:
             return f"{was} stopped already"
 
 
-def _critical_reasons(node: NodeFacts) -> list[responses.ConditionReason]:
-    reasons = node.condition["reasons"] if node.condition else []
-    return [reason for reason in reasons if reason["severity"] == "critical"]
+def _reasons(nodes: Sequence[NodeFacts]) -> list[responses.Consequence]:
+    return [
+        {**reason, "node": node.name}
+        for node in nodes
+        for reason in (node.condition["reasons"] if node.condition else ())
+    ]
 
 
-def _is_about_quorum(reason: responses.ConditionReason) -> bool:
-    return reason["code"] == "cluster.state" and reason["text"].startswith(_NO_QUORUM)
+def _explain_by_outage(
+    outage: responses.Headline, reasons: Sequence[responses.Consequence], own: str, absent: set[str]
+) -> list[responses.Consequence]:
+    """Put the *reasons* that follow from an *outage* below it, and return the others."""
+    is_minority = outage["code"] == "node.cut_off"
+    found, others = [], []
+    for one in reasons:
+        if consequences.follows_absence(one, outage["nodes"], absent) or (
+            is_minority and consequences.follows_minority(one)
+        ):
+            found.append(one)
+        else:
+            others.append(one)
+    if any(is_about_quorum(one) and one["node"] == own for one in found):
+        first, _, rest = outage["text"].partition(". ")
+        outage["text"] = f"{first.rstrip('.')}, so {own} {NO_QUORUM}. {rest}".rstrip()
+    _put_below(outage, found)
+    return others
 
 
-def _findings(nodes: Sequence[NodeFacts]) -> Iterator[responses.Headline]:
-    """Yield the critical reasons of all nodes. Nodes with the same fault share a headline."""
+def _network_headline(fault: NetworkFault) -> responses.Headline:
+    network, hosts = f"the {fault.network} network", fault.hosts
+    if len(hosts) == 1:
+        text = f"{hosts[0]} is cut off from {_listed(fault.peers)} on {network}"
+        remedy = f"check that cable, NIC and switch port of {hosts[0]}"
+    else:
+        text = f"{network.capitalize()} is down between {_listed(hosts)}"
+        remedy = "check its switch and cables"
+    text += ", and only the other network connects them."
+    headline = _headline(
+        "network.down", "warning", text, f"{remedy}; see runbook network-down", hosts
+    )
+    _put_below(headline, fault.consequences)
+    return headline
+
+
+def _put_below(headline: responses.Headline, found: Sequence[responses.Consequence]) -> None:
+    if found:
+        headline["consequences"] = sorted(
+            found, key=lambda one: WORST_FIRST.index(worst([one["severity"]]))
+        )
+        if any(one["severity"] == "critical" for one in found):
+            headline["severity"] = "critical"
+
+
+def _findings(found: Sequence[responses.Consequence]) -> Iterator[responses.Headline]:
+    """Yield the critical ones of the reasons *found*. Nodes with the same fault share a headline."""
     alike: dict[tuple[str, str], list[tuple[str, responses.ConditionReason]]] = defaultdict(list)
-    for node in nodes:
-        for reason in _critical_reasons(node):
+    for one in found:
+        if one["severity"] == "critical":
             # What follows the colon has figures, which differ from node to node.
-            alike[reason["code"], reason["text"].partition(":")[0]].append((node.name, reason))
+            alike[one["code"], one["text"].partition(":")[0]].append((one["node"], one))
 
     def rank(key: tuple[str, str]) -> int:
         kind = key[0].partition(".")[0]
@@ -306,7 +363,7 @@ def _findings(nodes: Sequence[NodeFacts]) -> Iterator[responses.Headline]:
         names = list(dict.fromkeys(name for name, _ in alike[code, subject]))
         reasons = [reason for _, reason in alike[code, subject]]
         fault = reasons[0]["text"] if len({one["text"] for one in reasons}) == 1 else subject
-        text = f"{_listed(names)} {fault}" if _is_about_quorum(reasons[0]) else ""
+        text = f"{_listed(names)} {fault}" if is_about_quorum(reasons[0]) else ""
         text = text or f"On {_listed(names)}, {fault}"
         yield _headline(code, "critical", f"{text.rstrip('.')}.", reasons[0]["remedy"], names)
     if rest := keys[MAX_FINDINGS:]:

@@ -57,6 +57,9 @@ NODES: Final = Gauge(
     "Other nodes of the cluster, by status. up: reachable from this node. unknown: unreachable from this node, though others may reach them. older: their release does not report VMs.",
     ("status",),
 )
+UNREACHABLE: Final = Gauge(
+    "novacron_node_unreachable", "1 for each other node whose status is unknown.", ("peer",)
+)
 
 
 class Neighbour(Record):
@@ -291,6 +294,10 @@ class Neighbours:
         states = Counter(one.state for one in self._known.values())
         for state, status in STATUS.items():
             NODES.set(states[state], status)
+        UNREACHABLE.values.clear()
+        for one in self._known.values():
+            if one.state == "silent":
+                UNREACHABLE.set(1, one.node.name)
         unheard = [id for id, one in self._known.items() if one.heard_at is None]
         if unheard:
             await self._query_indirectly(unheard)

@@ -377,6 +377,7 @@ RULES: dict[str, Rule] = {
     # Whether a node can use a Ceph pool, a source or an alert receiver that the cluster has stored.
     "ceph.try": Rule(None, node=True),
     "source.try": Rule(None, node=True),
+    "alert.active": Rule(None, node=True),
     "alert.try": Rule(None, node=True),
     # A wave of imports asks whether a node takes a VM, and has that node import it.
     "source.admit": Rule(None, node=True),

@@ -117,7 +117,7 @@ class WholeSite(Site):
         settings["resources.disk_reserve_bytes"] = str(RESERVE_BYTES)
         super().__init__(stack, count, **settings)
         self.root = self._pool.parent
-        self.outside = self._router
+        self.outside = self.router
         """Where clients and the operator are. No fault cuts it off."""
         for host in self.hosts:
             # Filling it takes that much memory.

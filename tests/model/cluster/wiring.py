@@ -78,7 +78,7 @@ class TwoNetworkSite(WiredSite):
     def __init__(self, stack: ExitStack, count: int, **settings: str) -> None:
         super().__init__(stack, count, **settings)
         self._second_router = router = self._lab.namespace("second")
-        for one in self._router, router:
+        for one in self.router, router:
             one.sysctl({"net.ipv4.ip_forward": 1, "net.ipv4.conf.all.rp_filter": 1})
         for host in self.hosts:
             gateway = f"10.88.{host.number}.1"

@@ -124,7 +124,7 @@ class Cluster(Site):
 
     def __init__(self, stack: ExitStack, lab: Lab, name: str, first: int) -> None:
         super().__init__(stack, len(HOSTS[name]), lab, first, **_SETTINGS)
-        self.name, self.router, self.first = name, self._router, self.hosts[0]
+        self.name, self.router, self.first = name, self.router, self.hosts[0]
 
     def _prepare_guests(self, stack: ExitStack, root: Path) -> None:
         self.root = root

@@ -124,7 +124,7 @@ class Cluster(Site):
 
     @property
     def router(self) -> Namespace:
-        return self._router
+        return self.router
 
     def now(self) -> float:
         return time.time() + self.hosts[0].skew

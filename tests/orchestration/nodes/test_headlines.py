@@ -6,8 +6,11 @@ from typing import Any
 
 import pytest
 
+from novacron.dwcp.path_choice import fallback_warning
+from novacron.network.paths import Path
+from novacron.orchestration.availability.outages.core import TUNNELS
 from novacron.orchestration.nodes import headlines
-from novacron.orchestration.nodes.condition import Reason, verdict
+from novacron.orchestration.nodes.condition import Reason, alert_reasons, verdict
 from novacron.orchestration.nodes.headlines import AffectedVm, NodeFacts, describe_situation
 
 AT = 64500.0
@@ -33,6 +36,62 @@ def told(*nodes: NodeFacts, now: float = NOW, **options: bool) -> list[str]:
 
 def faulty(node: NodeFacts, *reasons: Reason) -> NodeFacts:
     return node._replace(condition=verdict(reasons))
+
+
+def below(*nodes: NodeFacts) -> list[list[tuple[str, str]]]:
+    found = describe_situation(nodes, NOW).headlines
+    return [[(one["node"], one["text"]) for one in line.get("consequences", ())] for line in found]
+
+
+def paths_down(nodes: str, network: str = "second") -> Reason:
+    return Reason("network.down", "warning", f"the {network} network is down towards {nodes}")
+
+
+def test_a_pulled_cable_is_one_sentence_about_its_host_and_hides_no_other_fault() -> None:
+    paths = [Path("first", "", "", True), Path("second", "10.1.0.1", "10.1.0.2", False)]
+    detour = Reason(
+        "data.fallback", "warning", fallback_warning("x", paths, "10.1.0.0/24", "first")
+    )
+    tunnels = Reason("host.cut_off", "critical", f"the host has lost {TUNNELS.title}")
+    full = Reason("pool.full", "critical", "pool local is full")
+    nodes = (
+        faulty(A, paths_down("node-b"), detour),
+        faulty(B, paths_down("node-a, node-c"), detour, tunnels, full),
+        faulty(NodeFacts("node-c"), paths_down("node-b"), detour),
+    )
+    assert told(*nodes) == [
+        "node-b is cut off from node-a and node-c on the second network, and only the other network connects them.",
+        "On node-b, pool local is full.",
+    ]
+    of_cable, _ = below(*nodes)
+    assert (len(of_cable), of_cable[0]) == (7, ("node-b", tunnels.text))
+    assert describe_situation(nodes, NOW).headlines[0]["severity"] == "critical"
+    assert told(*nodes, is_member=True) == []
+
+
+def test_a_dead_switch_is_blamed_on_no_host() -> None:
+    names = ["node-a", "node-b", "node-c"]
+    nodes = [
+        faulty(NodeFacts(name), paths_down(", ".join(one for one in names if one != name), "first"))
+        for name in names
+    ]
+    assert told(*nodes) == [
+        "The first network is down between node-a, node-b and node-c, and only the other network connects them."
+    ]
+
+
+def test_only_what_names_the_dead_host_stands_below_it() -> None:
+    def replica_on(node: str) -> Reason:
+        return Reason("vm.no_replica", "warning", f"VM db is without a replica: it is on {node}, x")
+
+    def unknown(*peers: str) -> Reason:
+        firing = [("NovaCronNodeUnknown", "warning", f"node-b cannot reach {one}") for one in peers]
+        return next(alert_reasons(firing))
+
+    own = faulty(A, replica_on("node-c"), replica_on("node-cc"), unknown("node-c"))
+    assert below(own, faulty(B, unknown("node-c", "node-d")), absent()) == [
+        [("node-a", replica_on("node-c").text), ("node-a", unknown("node-c").text)]
+    ]
 
 
 def test_a_healthy_cluster_has_no_headline() -> None:
@@ -117,16 +176,14 @@ def test_an_absence_is_called_what_was_checked_and_never_unknown(
     assert "doctor" not in found.headlines[0]["remedy"]
 
 
-def test_a_lost_quorum_follows_its_cause_and_precedes_its_effects() -> None:
+def test_a_node_in_the_minority_says_so_once_with_the_effects_below() -> None:
     paused = Reason("vm.paused", "critical", "VM web is paused: no quorum")
     db = vm("db", "blocked", why="there is no quorum", is_recoverable=True)
     nodes = faulty(A, paused, NO_QUORUM), absent("node-b", vms=[db]), absent()
     assert told(*nodes) == [
-        "node-b has been down, or cut off from node-a, since 17:55. VM db cannot fail over: there is no quorum.",
-        "node-c has been down, or cut off from node-a, since 17:55. It has no VMs.",
-        "node-a cannot reach a quorum.",
-        "On node-a, VM web is paused: no quorum.",
+        "node-b and node-c have been down, or cut off from node-a, the first since 17:55, so node-a cannot reach a quorum. VM db cannot fail over: there is no quorum."
     ]
+    assert below(*nodes) == [[("node-a", paused.text), ("node-a", NO_QUORUM.text)]]
     assert describe_situation(nodes, NOW).headlines[0]["recoverable"] == []
 
 

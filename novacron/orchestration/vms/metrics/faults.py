@@ -39,8 +39,8 @@ _crashed = Gauge(
 )
 _taken = Gauge(
     "novacron_vm_takeover_timestamp_seconds",
-    "When this node took a VM over from a lost node.",
-    ("vm",),
+    "When this node took a VM over from a lost node, which is the peer.",
+    ("vm", "peer"),
 )
 _unfenced = Gauge(
     "novacron_vm_unfenced",
@@ -49,11 +49,13 @@ _unfenced = Gauge(
 )
 _copied = Gauge(
     "novacron_vm_replica_timestamp_seconds",
-    "The point in time of a VM's replica; 0 until the first copy is complete.",
-    ("vm",),
+    "The point in time of a VM's replica, which the peer holds; 0 until the first copy is complete.",
+    ("vm", "peer"),
 )
 _interval = Gauge(
-    "novacron_vm_replica_interval_seconds", "Configured replication interval of a VM.", ("vm",)
+    "novacron_vm_replica_interval_seconds",
+    "Configured replication interval of a VM.",
+    ("vm", "peer"),
 )
 _kvm_lost = Gauge("novacron_kvm_lost", "1 if this host has had KVM, but starts its VMs emulated.")
 _size = Gauge("novacron_pool_size_bytes", "Size of a pool's file system.", ("pool",))
@@ -118,12 +120,12 @@ class FaultMetrics:
                 _crashed.set(state.crashed_at, name)
             # Not one from before a migration: this node would raise the alert anew.
             if vm.taken and vm.taken.at != (vm.earlier_takeover and vm.earlier_takeover.at):
-                _taken.set(vm.taken.at, name)
+                _taken.set(vm.taken.at, name, vm.taken.node_name)
             if self._fence.risks_of(vm):
                 _unfenced.set(1, name)
             if replica := self._fence.replica(vm):
-                _copied.set(replica["copied_at"] or 0, name)
-                _interval.set(vm.replicate_seconds, name)
+                _copied.set(replica["copied_at"] or 0, name, replica["node"] or "")
+                _interval.set(vm.replicate_seconds, name, replica["node"] or "")
 
     async def _update_pool_gauges(self, name: str) -> None:
         if (pool := next((one for one in self._pools.all() if one.name == name), None)) is None:

@@ -31,10 +31,11 @@ export function conditionBanner({ name, node_id, outage, condition: { state, rea
 
 const MAX_BANNERS = 5;
 
-/** Render the reasons of the `nodes` that the headlines leave out, which are those that are not critical. */
-export function lesserConditions(nodes) {
+/** Render the reasons of the `nodes` that the `headlines` leave out: those that are neither critical nor their consequences. */
+export function lesserConditions(nodes, headlines = []) {
+  const below = new Set(headlines.flatMap((one) => one.consequences ?? []).map(({ node, text }) => `${node} ${text}`));
   function lesser(node) {
-    const reasons = node.condition.reasons.filter(({ severity }) => severity !== "critical");
+    const reasons = node.condition.reasons.filter(({ severity, text }) => severity !== "critical" && !below.has(`${node.name} ${text}`));
     return { ...node, condition: { state: reasons[0]?.severity, reasons } };
   }
   const found = nodes.map(lesser).filter((node) => !node.outage && node.condition.reasons.length);

@@ -12,6 +12,7 @@ const TIME = /\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ/g;
 const TODAY = new Intl.DateTimeFormat([], { timeStyle: "short" });
 const OTHER_DAY = new Intl.DateTimeFormat([], { dateStyle: "medium", timeStyle: "short" });
 const MAX_NODE_LINKS = 4;
+const MAX_CONSEQUENCES = 8;
 const GONE = ["node.down", "node.cut_off"];
 
 /** Format a time of day in the reader's zone, with its date unless that is today. */
@@ -25,7 +26,7 @@ function naming(button, text) {
   return button;
 }
 
-function controls({ code, nodes: names, recoverable }, nodes) {
+function controls({ code, nodes: names, recoverable, consequences = [] }, nodes) {
   // A reinstalled host may have the name of a lost one.
   const isAbsence = code.startsWith("node.") && !["node.back", "node.drained"].includes(code);
   const about = nodes.filter((node) => names.includes(node.name) && Boolean(node.outage) === isAbsence).slice(0, MAX_NODE_LINKS);
@@ -36,9 +37,18 @@ function controls({ code, nodes: names, recoverable }, nodes) {
     code === "node.drained" && perNode(undrainButton, "Undrain"),
     code === "node.back" && rebalanceButton(),
     about.map(({ name, node_id }) => link(`Open ${name}`, "overview", node_id)),
-    code === "cluster.state" && link("Open Quorum", "quorum"),
+    [code, ...consequences.map((one) => one.code)].includes("cluster.state") && link("Open Quorum", "quorum"),
     code.startsWith("pool.") && link("Open Pools", "pools"),
   ];
+}
+
+/** Render what follows from a headline. Nodes with the same reason share a line. */
+function consequenceList({ consequences = [] }) {
+  const alike = [...new Set(consequences.map((one) => one.text))].map((text) => consequences.filter((one) => one.text === text));
+  const item = ([{ node, text, severity, remedy }, ...others]) =>
+    h("li", {}, `On ${[node, ...others.map((one) => one.node)].join(", ")}: `, withManualLinks(text, { node }), severity === "critical" && note(withManualLinks(remedy, { node })));
+  const more = alike.length - MAX_CONSEQUENCES;
+  return alike.length > 0 && h("ul", { class: "consequences" }, alike.slice(0, MAX_CONSEQUENCES).map(item), more > 0 && h("li", {}, `${more} more are on the pages of their nodes.`));
 }
 
 /** Render the `headlines` and `nodes` of /cluster/nodes. */
@@ -53,6 +63,7 @@ export function headlineBanners(headlines = [], nodes = [], { hasControls = !isM
       { class: `banner headline ${TONES[headline.severity] ?? "warn"}`, key: `${headline.code} ${headline.nodes[0]}` },
       h(n ? "span" : "strong", {}, withManualLinks(text, about)),
       note(withManualLinks(remedy, about)),
+      consequenceList(headline),
       hasControls && h("div", { class: "row" }, controls(headline, nodes)),
     );
   }

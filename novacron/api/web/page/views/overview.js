@@ -1,5 +1,6 @@
 // The cluster at a glance.
 
+import { foldAlerts } from "../parts/alert-groups.js";
 import { get, getOptional } from "../parts/api.js";
 import { CAPACITY_COLUMNS, nodeStateBadge, usedCpus, usedMemory } from "../parts/capacity.js";
 import { nodeSelector, selectedNode } from "../parts/cluster.js";
@@ -53,7 +54,7 @@ function summaryTiles(nodes) {
 }
 
 function firingAlertsBanner(alerts) {
-  const found = alerts.filter((alert) => alert.state === "firing");
+  const found = foldAlerts(alerts).filter((alert) => alert.state === "firing");
   const names = [...new Set(found.map(({ name, node, labels }) => `${name} ${(labels.vm ?? labels.peer) ? `for ${labels.vm ?? labels.peer}` : `on ${node}`}`))];
   const text = names.slice(0, 5).join(", ") + (names.length > 5 ? ", …" : "");
   return found.length > 0 && warning(link(`${count(found.length, "alert")} firing`, "alerts"), `: ${text}`);
@@ -72,7 +73,7 @@ export default () => ({
     // This view ignores the chosen project, so a VM from here would not go there.
     heading(["Overview", note("of all nodes"), badge(verdict)], clusterActions(), !chosenProject() && actionButton("Create VM", () => openOnce(createVm), "primary")),
     headlineBanners(headlines, nodes),
-    lesserConditions(sortByName(nodes)),
+    lesserConditions(sortByName(nodes), headlines),
     firingAlertsBanner(alerts),
     summaryTiles(nodes),
     table(COLUMNS, sortByName(nodes), "No nodes."),
