@@ -250,12 +250,12 @@ class ApiSettings(Section):
     )
     certificate: FilePath | None = Field(
         None,
-        description="PEM file of your own certificate and its intermediates, such as certbot's fullchain.pem. The page and the API serve it under its DNS names, and load a renewal within a minute. Unset: only the node's certificate from the cluster's CA.",
+        description="File of your own certificate and its intermediates, such as certbot's fullchain.pem: PEM, DER, PKCS #7 (.p7b), or PKCS #12 (.pfx) without a password. The page and the API serve it under its DNS names, and load a renewal within a minute. Unset: only the node's certificate from the cluster's CA.",
         json_schema_extra=RELOADABLE,
     )
     certificate_key: FilePath | None = Field(
         None,
-        description="PEM file of the unencrypted private key of api.certificate, such as certbot's privkey.pem. Unset: the key is in the certificate's file.",
+        description="PEM or DER file of the unencrypted private key of api.certificate, such as certbot's privkey.pem. Unset: the key is in the certificate's file.",
         json_schema_extra=RELOADABLE,
     )
     trusted_proxies: tuple[str, ...] = Field(

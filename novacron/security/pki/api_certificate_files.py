@@ -20,11 +20,9 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
 from novacron.durable import dangling_link
-from novacron.parsing import pem
-from novacron.parsing.text import as_utf8
 from novacron.record import Record
 from novacron.security.errors import CertificateError
-from novacron.security.pki import inspection
+from novacron.security.pki import containers, inspection
 from novacron.security.pki.certificates import new_tls_context
 from novacron.security.pki.material import Material
 from novacron.system.system_calls import memfd_create
@@ -98,7 +96,12 @@ def _read_file(path: Path, setting: str) -> bytes:
         ) as file:
             found = os.fstat(file.fileno())
             if stat.S_ISREG(found.st_mode) and found.st_size <= _MAX_FILE_BYTES:
-                return pem.tidy(as_utf8(file.read()).decode(errors="replace")).encode()
+                return containers.to_pem(file.read())
+    except containers.ContainerError as exc:
+        remedy = exc.remedy.replace("-in FILE", f"-in {path}")
+        raise CertificateError(
+            f"cannot use {path}", why=exc.why, remedy=remedy, key=setting
+        ) from exc
     except OSError as exc:
         raise _unreadable_error(path, setting, exc) from exc
     raise CertificateError(
@@ -139,8 +142,8 @@ def _pem_blocks(data: bytes, path: Path, setting: str, ending: bytes) -> list[by
     if not blocks:
         raise CertificateError(
             f"cannot use {path}",
-            why="the file is not in PEM format",
-            remedy="convert a .pfx or .p12 file with `openssl pkcs12 -nodes`, and DER with `openssl x509 -inform der` or `openssl pkey -inform der`",
+            why="the file is damaged, or not in the format PEM, DER, PKCS #7 or PKCS #12",
+            remedy="copy the file again from its issuer, in one of these formats",
             key=setting,
         )
     return [block[0] for block in blocks if block[1].endswith(ending)]
@@ -153,7 +156,7 @@ def _parse_chain(data: bytes, path: Path) -> list[x509.Certificate]:
             f"cannot use {path}",
             why="the file has a private key but no certificate, so the two files may be swapped"
             if b"PRIVATE KEY-----" in data
-            else "the file has no certificate",
+            else f"the file has no certificate, but {_describe_contents(data)}",
             remedy="set api.certificate to the chain (fullchain.pem), and api.certificate_key to the key (privkey.pem)",
             key=_CHAIN_SETTING,
         )
@@ -161,6 +164,16 @@ def _parse_chain(data: bytes, path: Path) -> list[x509.Certificate]:
         return inspection.load_certificates(b"\n".join(blocks), str(path))
     except CertificateError as exc:
         raise _damaged_chain_error(path) from exc
+
+
+def _describe_contents(data: bytes) -> str:
+    """Name the first PEM block of *data*, which has one."""
+    label = _BLOCK.findall(data)[0].decode()
+    if label.endswith("REQUEST"):
+        return "a certificate signing request (CSR), which is what a CA needs to issue one"
+    return {"CERTIFICATE": "a certificate", "PUBLIC KEY": "a public key"}.get(
+        label, f"a PEM block {label}"
+    )
 
 
 def _damaged_chain_error(path: Path) -> CertificateError:
@@ -177,7 +190,7 @@ def _parse_key(data: bytes, path: Path) -> PrivateKeyTypes:
     if not blocks:
         raise CertificateError(
             f"cannot use {path}",
-            why="the file has no private key",
+            why=f"the file has no private key, but {_describe_contents(data)}",
             remedy="set api.certificate_key to the key's file (privkey.pem)",
             key=_KEY_SETTING,
         )

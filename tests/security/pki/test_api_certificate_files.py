@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import codecs
 import os
+import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from novacron.security.errors import CertificateError
@@ -81,6 +82,59 @@ def test_one_file_may_hold_the_key_and_the_chain(certbot: Certbot) -> None:
     assert len(load(certbot).chain) == 2
 
 
+def private_key(certbot: Certbot):
+    return serialization.load_pem_private_key(certbot.key.read_bytes(), None)
+
+
+def der_key(certbot: Certbot) -> bytes:
+    layout = serialization.PrivateFormat.PKCS8
+    return private_key(certbot).private_bytes(
+        serialization.Encoding.DER, layout, serialization.NoEncryption()
+    )
+
+
+def p7b(certbot: Certbot, form: str = "DER") -> bytes:
+    """With the issuer first, which is not the order of DER either."""
+    issuer_first = pem(*reversed(x509.load_pem_x509_certificates(certbot.chain.read_bytes())))
+    command = ["openssl", "crl2pkcs7", "-nocrl", "-certfile", "/dev/stdin", "-outform", form]
+    return subprocess.run(command, input=issuer_first, capture_output=True, check=True).stdout
+
+
+def pfx(certbot: Certbot, password: bytes = b"") -> bytes:
+    files = ["-in", certbot.chain, "-inkey", certbot.key, "-passout", f"pass:{password.decode()}"]
+    return subprocess.run(
+        ["openssl", "pkcs12", "-export", *files], capture_output=True, check=True
+    ).stdout
+
+
+def request(certbot: Certbot) -> bytes:
+    builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
+    return builder.sign(private_key(certbot), hashes.SHA256()).public_bytes(
+        serialization.Encoding.PEM
+    )
+
+
+@pytest.mark.parametrize(
+    "convert",
+    [p7b, lambda c: p7b(c, "PEM"), lambda c: p7b(c, "PEM").replace(b"PKCS7", b"CERTIFICATE"), pfx],
+    ids=["p7b", "p7b-pem", "p7b-from-windows", "pfx"],
+)
+def test_a_chain_in_a_container_is_read_in_its_order(certbot: Certbot, convert) -> None:
+    before = load(certbot)
+    certbot.chain.write_bytes(convert(certbot))
+    assert load(certbot).chain == before.chain
+
+
+def test_a_certificate_and_a_key_may_be_der_or_one_pkcs12_file(certbot: Certbot) -> None:
+    chain, both = load(certbot).chain, pfx(certbot)
+    certbot.key.write_bytes(der_key(certbot))
+    certbot.chain.write_bytes(der(chain[0]))
+    assert load(certbot).chain == chain[:1]
+    certbot.chain.write_bytes(both)
+    certbot.key = certbot.chain
+    assert load(certbot).chain == chain
+
+
 def swap(certbot: Certbot) -> None:
     certbot.chain, certbot.key = certbot.key, certbot.chain
 
@@ -124,7 +178,14 @@ FAULTS: dict[str, tuple[Callable[[Certbot], object], str]] = {
         lambda c: c.issue(key=ec.generate_private_key(ec.SECP256K1())),
         "certificate",
     ),
-    "not in PEM format": (lambda c: c.chain.write_bytes(der(c.root.certificate)), "certificate"),
+    "not in the format PEM": (lambda c: c.chain.write_bytes(b"<html>"), "certificate"),
+    "PKCS #12 file (.pfx, .p12) has a password": (
+        lambda c: c.chain.write_bytes(pfx(c, b"secret")),
+        "certificate",
+    ),
+    "PKCS #7 file (.p7b) is damaged": (lambda c: c.chain.write_bytes(p7b(c)[:-40]), "certificate"),
+    "signing request (CSR)": (lambda c: c.chain.write_bytes(request(c)), "certificate"),
+    "so the two files may be swapped": (lambda c: c.chain.write_bytes(der_key(c)), "certificate"),
     "in the file is damaged": (lambda c: damage(c.chain), "certificate"),
     "private key is damaged": (lambda c: damage(c.key), "certificate_key"),
     "empty or incomplete": (lambda c: c.key.write_bytes(b""), "certificate_key"),
@@ -143,8 +204,8 @@ def test_an_unusable_file_is_refused_with_its_cause_and_key(certbot: Certbot, ca
 
 
 def test_der_that_ends_with_a_dash_is_not_taken_for_incomplete_pem(certbot: Certbot) -> None:
-    certbot.chain.write_bytes(der(certbot.root.certificate)[:-1] + b"-")
-    assert "not in PEM format" in refusal(certbot).why
+    certbot.chain.write_bytes(der(certbot.root.certificate)[:-9] + b"-")
+    assert "not in the format PEM" in refusal(certbot).why
 
 
 def test_a_renewed_chain_is_refused_wherever_it_is_cut_off(certbot: Certbot) -> None:
