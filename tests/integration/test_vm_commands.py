@@ -70,7 +70,7 @@ def test_a_machine_from_its_first_line_to_its_last(novacron: Novacron, data: Pat
     shown = json.loads(novacron("vm show web --json"))
     assert (shown["state"], shown["pid"], shown["memory_bytes"]) == ("stopped", None, 300 * 2**20)
     assert novacron("vm rename web shop") == "renamed web to shop\n"
-    assert novacron("vm delete shop") == "shop was deleted\n"
+    assert novacron("vm delete shop") == "shop was deleted permanently (without --trash)\n"
 
     # Both files are kept as images: a second machine sends nothing.
     images = json.loads(novacron("image list --json"))["images"]

@@ -1,16 +1,17 @@
-"""``novacron vm start``, ``stop``, ``restart``, ``pause``, ``resume`` and ``delete``."""
+"""``novacron vm start``, ``stop``, ``restart``, ``pause`` and ``resume``."""
 
 from __future__ import annotations
 
 import argparse
 from typing import TYPE_CHECKING
 
-from novacron.cli.calls import Call, Start
+from novacron.cli.calls import Call
 from novacron.cli.command import Command
 from novacron.cli.options import DRY_RUN, QUIET, TASK, flag, option
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import parse_duration
 from novacron.cli.vm.arguments import VMS, drop_unset
+from novacron.cli.vm.deletion import DELETE
 from novacron.cli.vm.selection import NAMES_OR_TAG, StartOnSelection
 
 if TYPE_CHECKING:
@@ -19,10 +20,6 @@ if TYPE_CHECKING:
 
 def _format_state(args: argparse.Namespace, vm: responses.Vm) -> str:
     return f"{cell(vm['name'])} is {cell(vm['state'])}"
-
-
-def _deletion(args: argparse.Namespace) -> dict[str, object]:
-    return {"force": "true" if args.force else "false", "trash": "true" if args.trash else None}
 
 
 _FORCE = flag("-f --force", "power off immediately, without a guest shutdown")
@@ -82,17 +79,7 @@ COMMANDS = [
         _FORCE,
         DRY_RUN,
     ),
-    Command(
-        "delete - Delete VMs permanently",
-        "Delete VMs with their disks and snapshots. Deleting a running VM requires --force.",
-        {"novacron vm delete web": ""},
-        Start("DELETE /vms/{names}", "{subject} was deleted", query=_deletion, notes=True),
-        VMS,
-        TASK,
-        flag("-f --force", "delete even a running VM"),
-        flag("--trash", "keep the disks in the trash", newer=True),
-        DRY_RUN,
-    ),
+    DELETE,
     Command(
         "pause - Pause VMs",
         "Pause VMs. They keep their memory and use no CPU time.",

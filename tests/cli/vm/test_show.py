@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import re
@@ -211,8 +212,8 @@ def test_a_restore_discards_nothing_without_a_confirmation(
 @pytest.mark.parametrize(
     ("line", "path", "said"),
     [
-        ("delete web", "web?force=false", "web was deleted"),
-        ("rm -f web", "web?force=true", "web was deleted"),
+        ("delete web", "web?force=false", "web was deleted permanently (without --trash)"),
+        ("rm -f web --trash", "web?force=true&trash=true", "web was deleted"),
         ("snapshots web --delete old", "web/snapshots/old", "deleted snapshot old of web"),
         ("disk remove web data", "web/disks/data", "removed disk data from web"),
     ],
@@ -223,6 +224,27 @@ def test_what_is_deleted_and_said(
     ends(rest, f"{VMS}/{path}")
     assert run("vm", *line.split(), *at(node)) == (0, f"{said}\n", "")
     assert rest.deleted == [f"{VMS}/{path}"]
+
+
+@pytest.mark.parametrize(
+    ("option", "answer", "is_asked", "is_deleted"),
+    [
+        ("-f", "", True, False),
+        ("-f", "y", True, True),
+        ("--yes", "", False, True),
+        ("--trash", "", False, True),
+    ],
+)
+def test_a_person_is_asked_before_a_permanent_deletion(
+    run: Run, node: DataDirectory, rest: Answers, monkeypatch, option, answer, is_asked, is_deleted
+) -> None:
+    monkeypatch.setattr("sys.stdin", io.StringIO(f"{answer}\n"))
+    monkeypatch.setattr("novacron.cli.vm.deletion._is_at_terminal", lambda args: True)
+    for query in ("force=true", "force=false", "force=false&trash=true"):
+        ends(rest, f"{VMS}/web?{query}")
+    status, _, err = run("vm", "delete", "web", option, *at(node))
+    assert ("Delete web permanently? [y/N]" in err, "--trash" in err) == (is_asked, is_asked)
+    assert (status == 0, bool(rest.deleted)) == (is_deleted, is_deleted)
 
 
 def test_one_of_several_that_is_refused_leaves_the_others_alone(
