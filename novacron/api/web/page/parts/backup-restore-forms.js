@@ -4,6 +4,7 @@ import { get, getOptional, nodePrefix, path, post, user } from "./api.js";
 import { h } from "./dom.js";
 import { dateTime, sortByName } from "./format.js";
 import { checkbox, field, nameField, openForm, openOnce, select, showResult } from "./forms.js";
+import { formerName, takenVmNames } from "./free-names.js";
 import { shortName, typedName } from "./projects.js";
 import { warning } from "./widgets.js";
 
@@ -26,12 +27,15 @@ async function placeFields() {
 const postRestore = (backup, { node, live, ...request }) =>
   post(nodePrefix(node) + path`/backup-targets/${backup.target}/restore`, { source: backup.id, ...(live && { live }), ...request });
 
-/** On a VM's own tab, or beside a namesake, the backup's name is taken. */
-const freeName = ({ into, namesake, vm }) => (into || namesake ? `${typedName(into ?? vm)}-restored` : typedName(vm));
+/** Return the backup's name unless that is `taken`, as it is on a VM's own tab or beside a namesake. */
+function restoredName({ into, namesake, vm }, taken) {
+  const name = typedName(into ?? vm);
+  return formerName(into || namesake ? [name, ...taken] : taken, name);
+}
 
 export const restoreBackup = (backup) =>
   openOnce(async () => {
-    const fields = [h("p", {}, "Creates a new VM, which is stopped unless the restore is live."), nameField(freeName(backup)), await placeFields()];
+    const fields = [h("p", {}, "Creates a new VM, which is stopped unless the restore is live."), nameField(restoredName(backup, await takenVmNames())), await placeFields()];
     openForm(`Restore ${describeBackup(backup)}`, "Restore", fields, (request) => postRestore(backup, request));
   });
 
@@ -54,6 +58,6 @@ export const restoreDeleted = () =>
     const backups = ofDeletedVms(listings.flatMap((one) => one.backups ?? []), [...vms, ...elsewhere]);
     if (!backups.length) return showResult(title, [unlisted, h("p", {}, "No backup of a deleted VM was found.")]);
     const choices = backups.map((one, at) => [String(at), `${shortName(one.vm)}, ${dateTime(one.created_at)}, in ${one.target}`]);
-    const fields = [unlisted, select("Backup", "backup", choices), field("Name", "name", { hint: "Empty: its former name" }), place];
-    openForm(title, "Restore", fields, ({ backup, ...request }) => postRestore(backups[backup], { name: freeName(backups[backup]), ...request }));
+    const fields = [unlisted, select("Backup", "backup", choices), field("Name", "name", { hint: "Empty: its former name, with a suffix if that is taken" }), place];
+    openForm(title, "Restore", fields, async ({ backup, ...request }) => postRestore(backups[backup], { name: restoredName(backups[backup], await takenVmNames()), ...request }));
   });

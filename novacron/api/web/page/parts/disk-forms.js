@@ -5,6 +5,7 @@ import { h } from "./dom.js";
 import { withPageRemedy } from "./failover.js";
 import { parseSize, rate } from "./format.js";
 import { field, nameField, openForm, select, sizeField } from "./forms.js";
+import { freeName } from "./free-names.js";
 import { automatic, BUSES } from "./hardware-forms.js";
 import { poolChoices } from "./pool-choices.js";
 import { isMember } from "./projects.js";
@@ -20,7 +21,7 @@ async function poolsForDisks(vm) {
 
 export async function addDisk(vm) {
   const fields = [
-    nameField("data"),
+    nameField(freeName(vm.disks.map((disk) => disk.name), "data")),
     sizeField("Size", "size_bytes", { value: "10 GiB", required: true }),
     select("Storage pool", "pool", [["", "The VM's pool"], ...(await poolsForDisks(vm))], ""),
     automatic("Bus", "bus", BUSES, { hint: "Automatic: like the first disk. SATA needs a stopped VM" }),

@@ -4,6 +4,7 @@ import { get, path, post } from "./api.js";
 import { h } from "./dom.js";
 import { bytes, count, exactSize } from "./format.js";
 import { nameField, openForm, select } from "./forms.js";
+import { freeName, takenImageNames } from "./free-names.js";
 import { poolChoices } from "./pool-choices.js";
 import { defaultPool, imageChoice } from "./projects.js";
 
@@ -15,13 +16,13 @@ export const canCreateImage = (vm) => disksOf(vm).length > 0;
 
 /** Open the dialog that creates an image from a VM, with the snapshot `chosen` preselected if given. */
 export async function createImage(vm, chosen) {
-  const { pools } = await get("/pools");
+  const [{ pools }, taken] = await Promise.all([get("/pools"), takenImageNames()]);
   const sources = [["", "The current disk"], ...vm.snapshots.map(({ name }) => [name, `Snapshot ${name}`])];
   const disks = [["", "The one that the VM boots from"], ...disksOf(vm).map(({ name }) => [name, name])];
   const preparation = vm.os === "windows" ? "Generalize Windows with Sysprep first." : "Run cloud-init clean --machine-id in the guest first.";
   const fields = [
     h("p", {}, `New VMs get a copy of the disk and this VM's hardware, but an identity and a TPM of their own. ${preparation}`),
-    nameField(`${vm.name}-base`),
+    nameField(freeName(taken, vm.name, "-base")),
     vm.snapshots.length > 0 && select("Source", "snapshot", sources, chosen),
     disks.length > 2 && select("Disk", "disk", disks, ""),
     select("Storage pool", "pool", poolChoices(pools, vm.project), defaultPool(vm.project)),

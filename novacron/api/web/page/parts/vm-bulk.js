@@ -56,10 +56,10 @@ async function migrate(vms) {
   });
 }
 
-/** Return a name with the local time, such as snapshot-20270105-2154. */
+/** Return a name with the local time, such as snapshot-20270105-215433. The list does not know the VMs' snapshots. */
 function snapshotName() {
   const local = new Date(Date.now() - 60000 * new Date().getTimezoneOffset());
-  return `snapshot-${local.toISOString().slice(0, 16).replace(/[-:]/g, "").replace("T", "-")}`;
+  return `snapshot-${local.toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-")}`;
 }
 
 function snapshot(vms) {

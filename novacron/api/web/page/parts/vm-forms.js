@@ -6,7 +6,8 @@ import { passwordFields, windowsPasswordField, withPasswordInUserData } from "./
 import { h, update } from "./dom.js";
 import { failoverVerdict, nodeLossField, replicationField, withPageRemedy } from "./failover.js";
 import { bytes, duration, exactSize, isCrash, parseList, sortByName } from "./format.js";
-import { checkbox, confirmChange, field, nameField, openForm, pair, readFormValues, select, sizeField, tagsField } from "./forms.js";
+import { checkbox, confirmChange, field, nameField, openForm, openOnce, pair, readFormValues, select, sizeField, tagsField } from "./forms.js";
+import { cloneName } from "./free-names.js";
 import { describeSize, newHardwareFields, osField } from "./hardware-forms.js";
 import { withCommands } from "./manual.js";
 import { addressField, networkChoices } from "./network-forms.js";
@@ -259,10 +260,12 @@ export async function createVm(chosen) {
 }
 
 /** Open the dialog that clones a VM, with the snapshot `chosen` preselected if given. */
-export function cloneVm(vm, chosen) {
+export const cloneVm = (vm, chosen) => openOnce(async () => openClone(vm, chosen, await cloneName(vm.name)));
+
+function openClone(vm, chosen, name) {
   const sources = [["", "The current disks"], ...vm.snapshots.map(({ name }) => [name, `Snapshot ${name}`])];
   const fields = [
-    nameField(`${vm.name}-2`),
+    nameField(name),
     vm.snapshots.length > 0 && select("Source", "snapshot", sources, chosen),
     vm.config_drive && windowsPasswordField("Without one, Cloudbase-Init gives its user a random password"),
     checkbox("Isolated: without NICs, PCI devices, tags and policies", "isolated"),

@@ -5,7 +5,8 @@ import { poolUsageBar } from "../parts/capacity.js";
 import { perNodeView } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
 import { bytes, dateTime, ORDER, sortByName } from "../parts/format.js";
-import { confirmChange, nameField, openForm } from "../parts/forms.js";
+import { confirmChange, nameField, openForm, openOnce } from "../parts/forms.js";
+import { cloneName } from "../parts/free-names.js";
 import { adminButton, clusterButton } from "../parts/network-forms.js";
 import { acceptPool, addCephPool, addLvmPool, addSharedDirectory, giveUpPool, growPool, isCeph, isLvm, removePool } from "../parts/pool-forms.js";
 import { isMember, operatesCluster, shortName, typedName } from "../parts/projects.js";
@@ -40,8 +41,10 @@ const poolColumns = (node, pools) => [
 
 function replicaColumns(node) {
   const clone = (replica) =>
-    openForm(`Clone the replica of ${replica.name}`, "Clone", nameField(`${typedName(replica.name)}-2`), (request) =>
-      post(node.prefix + path`/replicas/${replica.id}/clone`, request),
+    openOnce(async () =>
+      openForm(`Clone the replica of ${replica.name}`, "Clone", nameField(await cloneName(typedName(replica.name))), (request) =>
+        post(node.prefix + path`/replicas/${replica.id}/clone`, request),
+      ),
     );
   const loss = "If the VM's node is lost, this is the only copy.";
   const remove = (replica) => confirmChange(`Delete the replica of ${replica.name}`, "Delete", loss, () => prepare("DELETE", node.prefix + path`/replicas/${replica.id}`));

@@ -4,7 +4,8 @@ import { get, path, prepare } from "../parts/api.js";
 import { clusterHeading, missingNodeWarnings, NODE_COLUMN } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
 import { bytes, count, dateTime, someOf } from "../parts/format.js";
-import { confirmChange, field } from "../parts/forms.js";
+import { confirmChange, field, openOnce } from "../parts/forms.js";
+import { formerName, takenVmNames } from "../parts/free-names.js";
 import { shortName } from "../parts/projects.js";
 import { Listing } from "../parts/table.js";
 import { actionButton, note } from "../parts/widgets.js";
@@ -40,16 +41,18 @@ function title(verb, entry) {
   return `${verb} ${entry.reason === "delete" ? "" : "the entry of "}${owner(entry)}`;
 }
 
-function nameFieldFor({ kind, reason, vm }) {
+async function nameFieldFor({ kind, reason, vm }) {
   if (kind === "disk" && reason === "rebuild") return field("Name", "name", { hint: "To attach it as a further disk. Empty: it replaces the root disk, and a running VM is restarted" });
   if (kind === "disk") return field("Name", "name", { hint: "For the disk. Empty: its former name" });
   // Unless it was deleted, the VM may live on elsewhere under its name.
   const hint = "For the VM. Empty: its former name with a suffix";
-  return kind === "vm" && field("Name", "name", reason === "delete" ? { value: shortName(vm), required: true } : { hint });
+  return kind === "vm" && field("Name", "name", reason === "delete" ? { value: formerName(await takenVmNames(), shortName(vm)), required: true } : { hint });
 }
 
-function restore(entry) {
-  const fields = [h("p", {}, `${contents(entry)}, in the trash since ${dateTime(entry.created_at)}. ${EFFECTS[entry.kind]}`), nameFieldFor(entry)];
+const restore = (entry) => openOnce(() => openRestore(entry));
+
+async function openRestore(entry) {
+  const fields = [h("p", {}, `${contents(entry)}, in the trash since ${dateTime(entry.created_at)}. ${EFFECTS[entry.kind]}`), await nameFieldFor(entry)];
   confirmChange(title("Restore", entry), "Restore", fields, (request) => prepare("POST", path`/trash/${entry.id}/restore`, request), { className: "primary" });
 }
 

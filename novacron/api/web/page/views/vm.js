@@ -10,6 +10,7 @@ import { exportVm } from "../parts/export.js";
 import { editFailover, failoverFacts, recoverButton, releaseNameButton } from "../parts/failover.js";
 import { bytes, dateTime, duration, exactSize } from "../parts/format.js";
 import { checkbox, confirmChange, nameField, openForm, openOnce, showResult, sizeField } from "../parts/forms.js";
+import { nextSnapshotName } from "../parts/free-names.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
 import { changeFirmware, changeIso, describeSize, editHardware, freeDrive, hardwareFacts, insertIso } from "../parts/hardware-forms.js";
 import { runRequest } from "../parts/notices.js";
@@ -147,7 +148,7 @@ function snapshotsTab(vm) {
       `Snapshot of ${vm.name}`,
       "Take snapshot",
       [
-        nameField(`snapshot-${vm.snapshots.length + 1}`),
+        nameField(nextSnapshotName(vm.snapshots)),
         vm.started_at && checkbox("Include memory", "memory", true),
         spaceWarning(vm.disks, (amount) => `The snapshot takes ${amount}, the full size of its disks, until it is deleted.`),
       ],
