@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 
 from bench.browser import Browser
+from novacron.monitoring.alerts.grouping import with_groups
+from novacron.orchestration.nodes.condition import Reason, verdict
 from novacron.orchestration.nodes.headlines import AffectedVm, NodeFacts, describe_situation
 from tests.integration.test_web_page import (  # noqa: F401
     browser,
@@ -119,3 +121,69 @@ def test_the_overviews_of_an_administrator_and_a_member_say_what_became_of_the_v
         browser.wait_for_text(problem, "tbody")
     assert not re.search("idle|[Rr]ecover|Remove", browser.text("main"))
     look(browser, "overview-member-problems")
+
+
+@pytest.mark.slow
+def test_a_pulled_cable_is_one_banner_and_one_alert_and_no_dialog_suggests_a_taken_name(
+    hosts: Pair,  # noqa: F811
+    browser: Browser,  # noqa: F811
+) -> None:
+    node = hosts[0]
+    node.start()
+    for name in ("web", "WEB-2"):
+        node.run("vm", "create", name, "--disk", "1M", "--memory", "64M", "--no-start")
+    node.run("vm", "disk", "add", "web", "data", "1M")
+    node.run("vm", "snapshot", "web", "snapshot-2")
+    node.run("image", "create", "web-base", "--from-vm", "web")
+    node.run("vm", "delete", "WEB-2", "--trash")
+    node.run("vm", "create", "web-2", "--disk", "1M", "--memory", "64M", "--no-start")
+    log_in(browser, node)
+    for route, button, free in (
+        ("machines/web", "Clone", "web-3"),
+        ("machines/web", "Create image", "web-base-2"),
+        ("machines/web/disks", "Add disk", "data-2"),
+        ("machines/web/snapshots", "Take snapshot", "snapshot-3"),
+        ("trash", "Restore", "WEB-2-restored"),
+    ):
+        browser.evaluate(f"location.hash = '#/{route}'")
+        browser.wait_for_text(button, "main")
+        browser.click(button, "main")
+        assert browser.wait("document.querySelector('dialog[open] [name=name]').value") == free
+        browser.click("Cancel")
+
+    listed = node.ask("cluster/nodes")
+    rows, facts, alerts = [], [], []
+    for name, towards in {
+        "node-a": "node-b",
+        "node-b": "node-a, node-c",
+        "node-c": "node-b",
+    }.items():
+        text = f"the second network is down towards {towards}"
+        condition = verdict([Reason("network.down", "warning", text)])
+        rows.append(listed["nodes"][0] | {"name": name, "node_id": name, "condition": condition})
+        facts.append(NodeFacts(name, condition=condition))
+        alert = {"name": "NovaCronNetworkDown", "state": "firing", "severity": "warning"}
+        alert |= {"node": name, "node_id": name, "since": time.time(), "summary": f"{name}: {text}"}
+        alerts.append(
+            alert
+            | {"labels": {"network": "second", "nodes": towards}, "description": "", "runbook": ""}
+        )
+    headlines = describe_situation(facts, time.time()).headlines
+    browser.mock_response("/cluster/nodes", listed | {"nodes": rows, "headlines": headlines})
+    browser.mock_response(
+        "/cluster/alerts", node.ask("cluster/alerts") | {"alerts": with_groups(alerts)}
+    )
+    browser.evaluate("location.hash = '#/overview'")
+    browser.wait_for_text(
+        "node-b is cut off from node-a and node-c on the second network", ".headline"
+    )
+    browser.wait_for_text(
+        "On node-a, node-c: the second network is down", ".headline .consequences"
+    )
+    browser.wait_for_text("1 alert firing: NovaCronNetworkDown on node-b")
+    assert browser.evaluate("document.querySelectorAll('.banner.condition').length") == 0
+    look(browser, "overview-cable")
+    browser.evaluate("location.hash = '#/alerts'")
+    browser.wait_for_text("2 more alerts from the same fault", "tbody")
+    assert browser.evaluate("document.querySelectorAll('tbody tr').length") == 1
+    look(browser, "alerts-cable")

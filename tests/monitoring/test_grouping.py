@@ -107,7 +107,9 @@ def first_lines(texts: list[str]) -> list[str]:
     return [text.partition("\n")[0] for text in texts]
 
 
-async def test_a_lost_host_is_one_message_and_its_return_another(cluster: Cluster, mock_clock) -> None:
+async def test_a_lost_host_is_one_message_and_its_return_another(
+    cluster: Cluster, mock_clock
+) -> None:
     a, c = cluster.start("a", "c")
     a.samples, c.samples = lost("b"), [*lost("b"), taken("web", "b")]
     [text] = await cluster.run(10)
@@ -130,7 +132,9 @@ async def test_a_lost_host_is_one_message_and_its_return_another(cluster: Cluste
     ]
 
 
-async def test_a_second_fault_and_an_outlasting_consequence_are_sent(cluster: Cluster, mock_clock) -> None:
+async def test_a_second_fault_and_an_outlasting_consequence_are_sent(
+    cluster: Cluster, mock_clock
+) -> None:
     a, c = cluster.start("a", "c")
     a.samples, c.samples = lost("b"), [*lost("b"), taken("web", "b")]
     await cluster.run(5)
@@ -159,7 +163,9 @@ async def test_a_pulled_cable_is_reported_by_its_host(cluster: Cluster, mock_clo
 
 
 @pytest.mark.parametrize("obstacle", ["cannot deliver", "other receiver", "only critical"])
-async def test_another_node_reports_what_the_first_will_not(cluster: Cluster, mock_clock, obstacle) -> None:
+async def test_another_node_reports_what_the_first_will_not(
+    cluster: Cluster, mock_clock, obstacle
+) -> None:
     a, c = cluster.start("a", "c")
     other = {"webhook": f"{cluster.inbox.url}/hook/other"}
     settings = {"other receiver": other, "only critical": {"min_severity": "critical"}}
@@ -178,7 +184,9 @@ async def test_nodes_that_cannot_ask_each_other_both_report(cluster: Cluster, mo
     assert len(await cluster.run(8)) == 2
 
 
-async def test_a_host_that_is_cut_off_blames_itself_but_not_for_an_old_fault(cluster: Cluster, mock_clock):
+async def test_a_host_that_is_cut_off_blames_itself_but_not_for_an_old_fault(
+    cluster: Cluster, mock_clock
+):
     [b] = cluster.start("b")
     b.samples = [("vm_down", {"vm": "old"}, 1)]
     await cluster.run(5)

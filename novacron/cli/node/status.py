@@ -103,7 +103,7 @@ def _read_headlines(client: NodeClient) -> tuple[str, list[responses.Headline]]:
                 "recoverable": [],
             }
         ]
-    return next((one["name"] for one in listed["nodes"]), ""), listed.get("headlines", [])
+    return next((one["name"] for one in listed.get("nodes", ())), ""), listed.get("headlines", [])
 
 
 def _unknown_condition(code: str, why: str) -> responses.NodeCondition:

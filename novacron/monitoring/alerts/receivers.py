@@ -70,7 +70,9 @@ class AlertReceiver(ABC):
         self._repeat_seconds = settings.alerts.repeat
         self._min_rank = SEVERITIES.index(settings.alerts.min_severity)
         self._unsent: dict[Labels, Alert] = {}
-        self._withheld: dict[Labels, float] = {}  # until when, on Trio's clock
+        self._withheld: dict[
+            Labels, float
+        ] = {}  # until when on Trio's clock, once its cause is gone
         self._linger_seconds = max(MIN_LINGER_SECONDS, 2 * settings.alerts.interval)
         self._below: Mapping[Labels, Sequence[str]] = {}
         self._remind_at = -math.inf
@@ -105,7 +107,7 @@ class AlertReceiver(ABC):
     def restore(self, state: ReceiverState) -> None:
         """Continue from the *state* of the node's previous run."""
         self._enqueue(state.unsent)
-        self._withheld = dict.fromkeys(state.withheld, trio.current_time() + self._linger_seconds)
+        self._withheld = dict.fromkeys(state.withheld, math.inf)
         self._notified_at = state.notified_at
         if state.notified_at is not None:
             elapsed = max(0.0, clock.wall() - state.notified_at)
@@ -131,7 +133,9 @@ class AlertReceiver(ABC):
         news = {alert.key for alert in changed} | self._withheld.keys()
         for key in firing.keys() & share.withheld:
             if key in news or (self._notified_at is None and key not in self._unsent):
-                self._withheld[key] = now + self._linger_seconds
+                self._withheld[key] = math.inf
+        for key in self._withheld.keys() - share.withheld:
+            self._withheld[key] = min(self._withheld[key], now + self._linger_seconds)
         self._enqueue([alert for alert in changed if alert.key not in self._withheld])
         waiting = {key: until for key, until in self._withheld.items() if key in firing}
         self._enqueue([firing[key] for key, until in waiting.items() if until <= now])

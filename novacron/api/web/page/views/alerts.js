@@ -1,16 +1,26 @@
 // Alerts of all nodes, and at #/alerts/receivers where they are sent.
 
+import { foldAlerts } from "../parts/alert-groups.js";
 import { loadReceivers, receivers } from "../parts/alert-receivers.js";
 import { get } from "../parts/api.js";
 import { byNode, missingAmong, missingNodeWarnings, NODE_COLUMN } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
-import { day, timeOfDay } from "../parts/format.js";
+import { count, day, timeOfDay } from "../parts/format.js";
 import { withManualLinks } from "../parts/manual.js";
 import { isMember } from "../parts/projects.js";
 import { Listing } from "../parts/table.js";
 import { badge, heading, link, note, warning } from "../parts/widgets.js";
 
+const MAX_OPEN = 5;
+
 const siteShortcut = ({ name }) => name.startsWith("NovaCronSite") && !isMember() && link("Open Sites", "sites");
+
+function alertsBelow({ below }) {
+  const item = ({ name, node, state, severity, summary }) => h("li", {}, summary, note(`${name} on ${node}: ${severity}, ${state}`));
+  // One that is critical must be seen, whatever leads it.
+  const open = below.length <= MAX_OPEN || below.some((one) => one.severity === "critical");
+  return below.length > 0 && h("details", { open }, h("summary", {}, `${count(below.length, "more alert")} from the same fault`), h("ul", { class: "consequences" }, below.map(item)));
+}
 
 const COLUMNS = [
   { title: "Alert", value: (alert) => alert.name },
@@ -21,8 +31,8 @@ const COLUMNS = [
   {
     title: "Summary",
     long: true,
-    value: (alert) => alert.summary,
-    cell: (alert) => [withManualLinks(alert.summary), note(withManualLinks(alert.description, { node: alert.node, vm: alert.labels.vm })), note(alert.runbook && ["See ", withManualLinks(alert.runbook)]), siteShortcut(alert)],
+    value: (alert) => [alert.summary, ...alert.below.map((one) => `${one.name} ${one.summary}`)].join(" "),
+    cell: (alert) => [withManualLinks(alert.summary), note(withManualLinks(alert.description, { node: alert.node, vm: alert.labels.vm })), note(alert.runbook && ["See ", withManualLinks(alert.runbook)]), siteShortcut(alert), alertsBelow(alert)],
   },
 ];
 
@@ -58,7 +68,7 @@ export default (tab) => {
         missingNodeWarnings(missing, "alerts"),
         ofChosenNodes(problems).map(({ node, problem }) => warning(`${node}: ${problem}`)),
         ofChosenNodes(deliveries).map(deliveryWarning),
-        listing.render(alerts, missing.length ? "No alerts on the nodes that responded." : "No alerts."),
+        listing.render(foldAlerts(ofChosenNodes(alerts)), missing.length ? "No alerts on the nodes that responded." : "No alerts."),
       ];
     },
   };
