@@ -146,7 +146,8 @@ def test_a_pulled_cable_is_one_banner_and_one_alert_and_no_dialog_suggests_a_tak
         ("trash", "Restore", "WEB-2-restored"),
     ):
         browser.evaluate(f"location.hash = '#/{route}'")
-        browser.wait_for_text(button, "main")
+        # The tab of the snapshots has a button Restore too.
+        browser.wait_for_text("Purge" if route == "trash" else button, "main")
         browser.click(button, "main")
         assert browser.wait("document.querySelector('dialog[open] [name=name]').value") == free
         browser.click("Cancel")

@@ -54,14 +54,6 @@ def test_a_pulled_cable_is_one_sentence_one_alert_and_one_message() -> None:
         def shown(host: Host) -> list[str]:
             """Return the headlines, and check that no reason stands apart from them."""
             text = host.run("nodes")
-            for words in (
-                ["nodes"],
-                ["status"],
-                ["alerts", "--cluster"],
-                ["vm", "list"],
-                ["doctor"],
-            ):  # SHOW
-                print("$", host.name, *words, "\n", host.attempt(*words).stdout)  # SHOW
             assert not re.search(r"(?m)^(warning|critical)\b", text + host.run("status")), text
             return re.findall(r"(?m)^(?!see:)\S.*", text.partition("\n\n")[0])
 
@@ -91,7 +83,6 @@ def test_a_pulled_cable_is_one_sentence_one_alert_and_one_message() -> None:
             assert headline.startswith(f"{victim.name} has been down since ")
             [headline] = shown(victim)
             assert f"so {victim.name} cannot reach a quorum." in headline
-            print(*(one["text"] for one in inbox.messages), sep="\n---\n")  # SHOW
             # One message from each side of the cut.
             assert sorted(sent()) == [
                 f"[FIRING] NovaCronNodeIsolated: {victim.name} reaches none of the 2 other nodes",

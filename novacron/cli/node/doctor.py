@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import re
 import socket
 from collections import Counter
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, client_for
@@ -27,6 +29,12 @@ DEFAULT_TIMEOUT_SECONDS = 30.0
 MAX_TIMEOUT_SECONDS = 600.0
 _LABELS = {"ok": "ok", "skipped": "-", "warning": "WARN", "failed": "FAIL"}
 _INDENT = " " * 6
+_CAUSES = {
+    "quorum.voter_down": ("peers.unreachable",),
+    "peers.unreachable": ("quorum.lost",),
+    "etcd.one_network": ("quorum.lost", "peers.unreachable", "path.unreachable"),
+}
+"""By a finding's code, the codes of those that it may follow from."""
 
 
 def _parse_timeout_option(text: str) -> float:
@@ -61,14 +69,39 @@ def run_host_diagnostics(args: argparse.Namespace) -> int:
     return exits.DEGRADED if args.strict and response["status"] == "warning" else exits.OK
 
 
+def _cause_of(
+    finding: responses.DoctorFinding, findings: Sequence[responses.DoctorFinding]
+) -> responses.DoctorFinding | None:
+    """Return the finding about a lost host or network that *finding* follows from, if any."""
+    for code in _CAUSES.get(finding["code"], ()):
+        if cause := next((one for one in findings if one["code"] == code), None):
+            return cause if _is_only_about_absence(finding, cause) else None
+    return None
+
+
+def _is_only_about_absence(
+    finding: responses.DoctorFinding, cause: responses.DoctorFinding
+) -> bool:
+    """Return whether *finding* says nothing but that hosts do not respond, as *cause* does."""
+    named = {*re.findall(r"[\w.-]+", cause["summary"])}
+    if finding["code"] == "quorum.voter_down":
+        return named.issuperset(finding["summary"].partition("down: ")[2].split(", "))
+    parts = finding["summary"].split("; ")
+    return all(re.search("unreachable$|does not reach|has no leader$", part) for part in parts)
+
+
 def format_findings(response: responses.DoctorReport, width: int | None) -> str:
     """Format doctor's findings, worst last. Commands are not wrapped, so they can be pasted."""
     findings = sorted(response["findings"], key=lambda one: BY_SEVERITY.index(one["status"]))
     name_width = max(len(one["check"]) for one in findings)
+    causes = {one["check"]: cause for one in findings if (cause := _cause_of(one, findings))}
     lines = []
-    for one in findings:
+    for one in (one for one in findings if one["check"] not in causes):
         start = f"{_LABELS[one['status']]:<6}{cell(one['check']):<{name_width}}  "
         lines += wrap_with_hanging_indent(start, cell(one["summary"]), width)
+        for other in (other for other in findings if causes.get(other["check"]) is one):
+            start = f"{_INDENT}- {cell(other['check'])}: "
+            lines += wrap_with_hanging_indent(start, cell(other["summary"]), width)
         if one["remedy"]:
             lines += wrap_with_hanging_indent(f"{_INDENT}do: ", cell(one["remedy"]), width)
         lines += [f"{_INDENT}    {cell(command)}" for command in one["commands"]]

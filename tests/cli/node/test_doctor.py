@@ -66,6 +66,24 @@ def test_the_worst_comes_last_and_only_commands_exceed_the_width():
     assert [line.strip() for line in lines if len(line) > 80] == list(BAD[1].commands)
 
 
+def test_what_follows_from_a_lost_host_stands_below_it_and_other_faults_do_not():
+    def tops(*findings):
+        lines = format_findings(report("one", findings), None).splitlines()
+        return [line.split()[1] for line in lines if line.startswith(("WARN", "FAIL", "      -"))]
+
+    def etcd(why):
+        return "etcd", warning("etcd.one_network", f"etcd does not use both on b: {why}", "wait")
+
+    def voter(name):
+        return "quorum", warning("quorum.voter_down", f"2 of 3 voters are up; down: {name}", "x")
+
+    lost = "peers", warning("peers.unreachable", "b is unreachable", "look")
+    assert tops(voter("b"), lost, etcd("the node is unreachable")) == ["peers", "quorum:", "etcd:"]
+    assert tops(voter("c"), lost, etcd("its port is in use")) == ["quorum", "peers", "etcd"]
+    minority = "quorum", failed("quorum.lost", "no quorum", "bring back b")
+    assert tops(minority, lost, etcd("the node is unreachable")) == ["quorum", "peers:", "etcd:"]
+
+
 def test_a_node_of_an_earlier_release(rest, node, doctor):
     rest.by_path["/api/v1/version"] = (200, {})
     status, found = doctor(node.root)
