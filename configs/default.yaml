@@ -757,13 +757,14 @@ api:
   # TLS with the node's certificate. auto: on unless the address is loopback.
   # Accepts one of auto, on, off.
   tls: auto
-  # PEM file of your own certificate and its intermediates, such as certbot's fullchain.pem. The
-  # page and the API serve it under its DNS names, and load a renewal within a minute. Unset:
-  # only the node's certificate from the cluster's CA. Reloadable with SIGHUP.
+  # File of your own certificate and its intermediates, such as certbot's fullchain.pem: PEM,
+  # DER, PKCS #7 (.p7b), or PKCS #12 (.pfx) without a password. The page and the API serve it
+  # under its DNS names, and load a renewal within a minute. Unset: only the node's certificate
+  # from the cluster's CA. Reloadable with SIGHUP.
   # Accepts text, or null.
   certificate: null
-  # PEM file of the unencrypted private key of api.certificate, such as certbot's privkey.pem.
-  # Unset: the key is in the certificate's file. Reloadable with SIGHUP.
+  # PEM or DER file of the unencrypted private key of api.certificate, such as certbot's
+  # privkey.pem. Unset: the key is in the certificate's file. Reloadable with SIGHUP.
   # Accepts text, or null.
   certificate_key: null
   # Addresses and CIDR ranges of reverse proxies. X-Forwarded-For, X-Forwarded-Proto and

@@ -263,6 +263,14 @@ type ConditionReason struct {
 	Remedy   string `json:"remedy"`
 }
 
+type Consequence struct {
+	Code     string `json:"code"`
+	Severity string `json:"severity"`
+	Text     string `json:"text"`
+	Remedy   string `json:"remedy"`
+	Node     string `json:"node"`
+}
+
 type CountedVms struct {
 	Running int64 `json:"running"`
 	All     int64 `json:"all"`
@@ -456,12 +464,13 @@ type GuestShutdown struct {
 }
 
 type Headline struct {
-	Code        string          `json:"code"`
-	Severity    string          `json:"severity"`
-	Text        string          `json:"text"`
-	Remedy      string          `json:"remedy"`
-	Nodes       []string        `json:"nodes"`
-	Recoverable []RecoverableVm `json:"recoverable"`
+	Code         string          `json:"code"`
+	Severity     string          `json:"severity"`
+	Text         string          `json:"text"`
+	Remedy       string          `json:"remedy"`
+	Nodes        []string        `json:"nodes"`
+	Recoverable  []RecoverableVm `json:"recoverable"`
+	Consequences []Consequence   `json:"consequences,omitzero"`
 }
 
 type HeldCopy struct {
@@ -1286,6 +1295,7 @@ type TrashEntry struct {
 	ExpiresAt float64  `json:"expires_at"`
 	UsedBytes *int64   `json:"used_bytes"`
 	Images    []string `json:"images,omitzero"`
+	DeletedBy *string  `json:"deleted_by,omitzero"`
 }
 
 type TrashPurgeResult struct {
