@@ -35,7 +35,11 @@ def changed(run, node, rest):
     ("line", "ids", "said"),
     [
         ("stop --tag prod", "135", "selected: db, waiting, web\nleft stopped: spare\n"),
-        ("stop --tag Prod --node b --no-wait", "35", "selected: web, waiting\nleft stopped: spare\n"),
+        (
+            "stop --tag Prod --node b --no-wait",
+            "35",
+            "selected: web, waiting\nleft stopped: spare\n",
+        ),
         ("stop --tag eu --tag preprod -q", "23", ""),
         ("start --tag prod", "45", "left running: db, web\nselected: spare, waiting\n"),
         ("start --tag eu", "", "left running: web\n"),
