@@ -61,9 +61,9 @@ def _complete_task(task: Json) -> Json:
 
 
 def _complete_event(event: Json) -> Json:
-    if event["kind"] != "task" or event.keys() >= {"resource", "task"}:
+    if event["kind"] != "task" or "task" not in event["data"] or {"resource", "task"} <= {*event}:
         return event
-    kind, state, subject = event["data"].get("task", ""), event["data"].get("state"), event["name"]
+    kind, state, subject = event["data"]["task"], event["data"].get("state"), event["name"]
     return {
         "resource": resource_of(kind, subject, {}),
         "task": event_words(kind, subject, event.get("node", ""), state, None),

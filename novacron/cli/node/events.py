@@ -102,7 +102,7 @@ def _show_cluster_events(args: argparse.Namespace, query: dict[str, Any]) -> int
 
 def _is_news(event: responses.EventView, task_states: dict[str, object]) -> bool:
     """Nodes of release 290191266 repeat a task's state at each step, as all do for a task's id."""
-    if event["kind"] != "task":
+    if event.get("kind") != "task":
         return True
     state = event["data"].get("state")
     is_news = task_states.get(event["subject"]) != state

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from novacron.parsing.text import format_count, format_span
-from novacron.tasks.reports.parts import new_item, new_report, remark
+from novacron.parsing.text import format_count
+from novacron.tasks.reports.parts import format_seconds, new_item, new_report, remark
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -37,7 +37,7 @@ def report_checks(result: responses.ClusterTestResult) -> responses.TaskReport:
     counts = Counter(one["status"] for one in checks)
     return new_report(
         f"{counts['failed']} failed, {format_count(counts['warning'], 'warning')}, "
-        f"{counts['left_out']} left out, {counts['passed']} ok, in {format_span(result['seconds'])}.",
+        f"{counts['left_out']} left out, {counts['passed']} ok, in {format_seconds(result['seconds'])}.",
         map(_item_of, sorted(checks, key=place)),
         remarks=remark("This test has not proved", result.get("unproved")),
     )

@@ -42,7 +42,7 @@ def report_undrain(result: responses.UndrainResult) -> responses.TaskReport:
 
 
 def report_rebalance(result: responses.RebalanceResult) -> responses.TaskReport:
-    moves = result["moves"]
+    moves, failed = result["moves"], result.get("failed", ())
     items = [
         new_item(
             "ok",
@@ -57,7 +57,7 @@ def report_rebalance(result: responses.RebalanceResult) -> responses.TaskReport:
         _migrated("Migrated", [move["vm"] for move in moves]),
         items,
         [*result.get("warnings", ()), *result.get("overloaded", ())],
-        remark("Not migrated", result["refused"]),
+        remark("Not migrated", (one for one in result["refused"] if one not in failed)),
     )
 
 

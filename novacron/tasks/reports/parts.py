@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from novacron.parsing.text import format_span
+
 if TYPE_CHECKING:
     from novacron import responses
 
@@ -52,6 +54,12 @@ def remark(title: str, lines: Iterable[str] | None) -> list[responses.ReportRema
     """Return the remark, or none if it has no *lines*."""
     found = list(lines or ())
     return [{"title": title, "lines": found}] if found else []
+
+
+def format_seconds(seconds: float) -> str:
+    if seconds < 1:
+        return f"{seconds * 1000:.0f} ms"
+    return f"{seconds:.1f} s" if seconds < 10 else format_span(seconds)
 
 
 def some_of(names: Sequence[str]) -> str:

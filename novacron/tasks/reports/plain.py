@@ -8,24 +8,20 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from novacron.parsing.text import format_count, format_size, format_span
-from novacron.tasks.reports.parts import new_item, new_report, remark
+from novacron.parsing.text import format_count, format_size
+from novacron.tasks.reports.parts import format_seconds, new_item, new_report, remark
 from novacron.tasks.trash_notes import describe_trashed, describe_undo
 
 if TYPE_CHECKING:
     from novacron import responses
 
 
-def _format_pause(seconds: float) -> str:
-    return f"{seconds * 1000:.0f} ms" if seconds < 1 else f"{seconds:.1f} s"
-
-
 _FACTS: Final[Mapping[str, Callable[[Any], str]]] = {
-    "downtime_seconds": lambda seconds: f"Downtime: {_format_pause(seconds)}",
+    "downtime_seconds": lambda seconds: f"Downtime: {format_seconds(seconds)}",
     "node": "Now on {}".format,
     "from": "Came from {}".format,
     "snapshot": "Snapshot: {}".format,
-    "paused_seconds": lambda seconds: f"Paused for {_format_pause(seconds)}",
+    "paused_seconds": lambda seconds: f"Paused for {format_seconds(seconds)}",
     "disk": "Disk: {}".format,
     "size_bytes": lambda size: f"Size: {format_size(size)}",
     "pool": "Pool: {}".format,
@@ -36,7 +32,7 @@ _FACTS: Final[Mapping[str, Callable[[Any], str]]] = {
     "added_memory_bytes": lambda size: f"Added {format_size(size)} of memory",
     "backup": lambda backup: f"Backup {backup['id'][:8]} in {backup['target']}",
     "backups": lambda count: f"Verified {format_count(count, 'backup')}",
-    "boot_seconds": lambda seconds: f"Booted in {format_span(seconds)}",
+    "boot_seconds": lambda seconds: f"Booted in {format_seconds(seconds)}",
     "serial": "Serial number in the guest: {}".format,
     "read_bytes": lambda size: f"Read {format_size(size)}",
     "sent_bytes": lambda size: f"Sent {format_size(size)}",

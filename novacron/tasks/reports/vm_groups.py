@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from novacron.parsing.text import format_count, format_span
-from novacron.tasks.reports.parts import new_item, new_report, remark
+from novacron.parsing.text import format_count
+from novacron.tasks.reports.parts import format_seconds, new_item, new_report, remark
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -88,7 +88,9 @@ def _report_copies(
             _STATUSES.get(vm["state"], "ok"),
             _on_node(vm["name"], vm["node"]),
             states.get(vm["state"], vm["state"]),
-            f"responded after {format_span(vm['seconds'] or 0)}" if vm["state"] == "passed" else "",
+            f"responded after {format_seconds(vm['seconds'] or 0)}"
+            if vm["state"] == "passed"
+            else "",
             vm["why"],
             *vm["notes"],
             time_label="copy as of",

@@ -7,7 +7,7 @@ import { cancelTask, isActive, progressBar } from "./notices.js";
 import { qualifiedName, shortName } from "./projects.js";
 import { pagedTable } from "./table.js";
 import { briefReport, outcomeBadge } from "./task-reports.js";
-import { actionButton, failure, link } from "./widgets.js";
+import { actionButton, failure, link, note } from "./widgets.js";
 
 /** Return the title of a task, or of a task's event, without the project that the user works in. */
 export const taskTitle = ({ title, subject }) => (subject ? title.replace(subject, () => shortName(subject)) : title);
@@ -19,14 +19,20 @@ function result(task) {
   return isActive(task) ? progressBar(task) : briefReport(task);
 }
 
+/** The token that a person has used gets a line of its own, which keeps the column narrow. */
+function startedBy({ started_by: text }) {
+  const at = text.lastIndexOf(" with token ");
+  return at < 0 ? text : [text.slice(0, at + 1), note(text.slice(at + 1))];
+}
+
 export const TASK_COLUMNS = [
-  { title: "Task", wraps: true, value: taskTitle, cell: (task) => link(taskTitle(task), "tasks", task.id) },
+  { title: "Task", long: true, value: taskTitle, cell: (task) => link(taskTitle(task), "tasks", task.id) },
   { title: "State", value: (task) => task.outcome, cell: outcomeBadge },
   { title: "Result", long: true, cell: result },
-  { title: "Started by", minor: true, wraps: true, value: (task) => task.started_by },
+  { title: "Started by", minor: true, value: (task) => task.started_by, cell: startedBy },
   { title: "Node", minor: true, figures: true, value: (task) => task.node },
-  { title: "Created", minor: true, figures: true, value: (task) => task.created_at, cell: (task) => dateTime(task.created_at) },
-  { title: "Duration", minor: true, figures: true, value: durationSeconds, cell: (task) => duration(durationSeconds(task)) },
+  { title: "Created", minor: true, wraps: true, value: (task) => task.created_at, cell: (task) => dateTime(task.created_at) },
+  { title: "Duration", minor: true, unlisted: true, figures: true, value: durationSeconds, cell: (task) => duration(durationSeconds(task)) },
 ];
 
 export const CANCEL_COLUMN = { end: true, cell: (task) => isActive(task) && actionButton("Cancel", () => cancelTask(task)) };

@@ -17,7 +17,7 @@ const COLUMNS = [
 const FILTERS = [
   { key: "state", title: "State", of: (task) => task.outcome },
   { key: "node", title: "Node", of: (task) => task.node },
-  { key: "by", title: "Started by", of: (task) => task.started_by },
+  { key: "by", title: "Person", of: (task) => task.started_by },
 ];
 
 export default () => {
