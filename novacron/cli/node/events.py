@@ -13,7 +13,7 @@ from novacron.cli.cluster_wide import all_nodes_option, read_cluster, warn, warn
 from novacron.cli.command import Command
 from novacron.cli.follower import POLL_INTERVAL_SECONDS, RetryingClient
 from novacron.cli.options import argument, flag, one_of, option
-from novacron.cli.output.result import print_note, print_record
+from novacron.cli.output.result import print_note, print_record, prints_json
 from novacron.cli.output.tables import cell
 from novacron.cli.times import format_time, parse_time
 from novacron.system import exits
@@ -53,7 +53,7 @@ def show_event_log(args: argparse.Namespace) -> int:
                 f"events after {query['after']} may be missing: the node restarted or dropped them"
             )
         for event in response["events"]:
-            if _is_news(event, task_states) and event["time"] >= since:
+            if _is_news(args, event, task_states) and event["time"] >= since:
                 print_record(args, event, partial(_format_event_line, event))
         if not args.follow:
             return exits.FAILED if lost else exits.OK
@@ -89,7 +89,7 @@ def _show_cluster_events(args: argparse.Namespace, query: dict[str, Any]) -> int
         for name in response["lost"]:
             warn(f"events of {name} may be missing: the node restarted or dropped them")
         for event in response["events"]:
-            if _is_news(event, task_states) and event["time"] >= args.since:
+            if _is_news(args, event, task_states) and event["time"] >= args.since:
                 print_record(args, event, f"{cell(event['node']):<16}  {_format_event_line(event)}")
         if not response["more"]:
             if not args.follow:
@@ -100,10 +100,13 @@ def _show_cluster_events(args: argparse.Namespace, query: dict[str, Any]) -> int
         response = follower.retry(fetch)
 
 
-def _is_news(event: responses.EventView, task_states: dict[str, object]) -> bool:
-    """Nodes of release 290191266 repeat a task's state at each step, as all do for a task's id."""
+def _is_news(
+    args: argparse.Namespace, event: responses.EventView, task_states: dict[str, object]
+) -> bool:
+    """Return whether *event* tells of a change, and does not only wake those who follow the feed."""
     if event.get("kind") != "task":
-        return True
+        return prints_json(args) or bool(event["data"])
+    # Nodes of release 290191266 repeat a task's state at each step, as all do for a task's id.
     state = event["data"].get("state")
     is_news = task_states.get(event["subject"]) != state
     task_states[event["subject"]] = state

@@ -26,7 +26,7 @@ function startedBy({ started_by: text }) {
 }
 
 export const TASK_COLUMNS = [
-  { title: "Task", long: true, value: taskTitle, cell: (task) => link(taskTitle(task), "tasks", task.id) },
+  { title: "Task", long: true, value: taskTitle, cell: (task) => Object.assign(link(taskTitle(task), "tasks", task.id), { className: "sentence" }) },
   { title: "State", value: (task) => task.outcome, cell: outcomeBadge },
   { title: "Result", long: true, cell: result },
   { title: "Started by", minor: true, value: (task) => task.started_by, cell: startedBy },
