@@ -197,7 +197,8 @@ def two_sites(lan: Lan) -> None:
 
 
 def _delete_vms(host: Host) -> None:
-    rows = host.run("novacron vm list").splitlines()[1:]
+    table, _, _notes = host.run("novacron vm list").partition("\n\n")
+    rows = table.splitlines()[1:]
     host.run(f"novacron vm delete --force --yes {' '.join(row.split()[0] for row in rows)}")
 
 
