@@ -40,7 +40,8 @@ SERIES = {
     'novacron_cluster_nodes{status="unknown"}': gauge(0, 2),
     'novacron_node_unreachable{peer="node-c"}': gauge(0, 1),
     'novacron_node_lost{peer="node-c"}': gauge(0, 1),
-    'novacron_cluster_nodes{status="older"}': gauge(0, 1),
+    # Not from the start: a node that reaches one of an older release is not isolated.
+    'novacron_cluster_nodes{status="older"}': [int(t in TROUBLE[10 * STEP :]) for t in TIMES],
     'novacron_component_state{component="cache",state="failed"}': gauge(0, 1),
     'novacron_component_health{component="cache",state="unhealthy"}': gauge(0, 1),
     'novacron_component_restorations_total{component="cache"}': counter(1),

@@ -325,7 +325,7 @@ def _network_headline(fault: NetworkFault) -> responses.Headline:
     network, hosts = f"the {fault.network} network", fault.hosts
     if len(hosts) == 1:
         text = f"{hosts[0]} is cut off from {_listed(fault.peers)} on {network}"
-        remedy = f"check that cable, NIC and switch port of {hosts[0]}"
+        remedy = f"check the cable, NIC and switch port of {hosts[0]} on that network"
     else:
         text = f"{network.capitalize()} is down between {_listed(hosts)}"
         remedy = "check its switch and cables"
