@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from novacron.cli.calls import Start
 from novacron.cli.command import Command
 from novacron.cli.options import DRY_RUN, TASK, flag
-from novacron.cli.output.result import can_ask, confirmed
+from novacron.cli.output.result import can_ask, confirmed, is_silent
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError
 from novacron.cli.vm.arguments import VMS
@@ -34,7 +34,7 @@ def _is_at_terminal(args: argparse.Namespace) -> bool:
 
 class _Delete(Start):
     def __call__(self, args: argparse.Namespace) -> int:
-        is_decided = args.trash or args.yes or args.dry_run or args.quiet
+        is_decided = args.trash or args.yes or args.dry_run or is_silent(args)
         if not is_decided and _is_at_terminal(args):
             names = cell(", ".join(args.names))
             if not confirmed(

@@ -235,9 +235,9 @@ def _outage_remedy(absence: Absence, nodes: Sequence[NodeFacts]) -> str:
         return f"check the network between this node and {names}; see runbook peer-refused"
     if absence == "silent":
         return f"if this lasts, check the load and the power of {names}; see runbook dead-node"
-    remedy = f"start {names}; if {'it' if is_one else 'one'} cannot return, see runbook dead-node"
-    if absence == "cut_off":
-        remedy = f"check this host's network, or else {remedy}"
+    first = "check this host's network, or else " if absence == "cut_off" else ""
+    which = "it" if is_one else "one"
+    remedy = f"{first}start {names}; if {which} cannot return, see runbook dead-node"
     if doubtful := next((node.name for node in nodes if node.in_doubt), None):
         return f"{remedy}. Nothing fails over until you confirm a loss with `novacron node remove {doubtful}`"
     return remedy
@@ -325,14 +325,12 @@ def _network_headline(fault: NetworkFault) -> responses.Headline:
     network, hosts = f"the {fault.network} network", fault.hosts
     if len(hosts) == 1:
         text = f"{hosts[0]} is cut off from {_listed(fault.peers)} on {network}"
-        remedy = f"check the cable, NIC and switch port of {hosts[0]} on that network"
+        remedy = f"check the cable, NIC and switch port of {hosts[0]} on that network; see runbook network-down"
     else:
         text = f"{network.capitalize()} is down between {_listed(hosts)}"
-        remedy = "check its switch and cables"
+        remedy = "check its switch and cables; see runbook network-down"
     text += ", and only the other network connects them."
-    headline = _headline(
-        "network.down", "warning", text, f"{remedy}; see runbook network-down", hosts
-    )
+    headline = _headline("network.down", "warning", text, remedy, hosts)
     _put_below(headline, fault.consequences)
     return headline
 
