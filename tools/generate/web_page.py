@@ -90,15 +90,15 @@ EXCEPTIONS = (
         " mode.read dwcp.read alert.rules anchor.list",
     ),
     LeftOut(
-        "Check all VMs at once, ask where a VM would go, or try a new VM or network",
-        "`novacron vm check`, `vm place`, or `--dry-run`",
-        "cluster.vm.check vm.place vm.create.plan plan.vm.replace plan.sequence network.create.plan",
+        "Ask where a VM would go, or try a new VM or network",
+        "`novacron vm place`, or `--dry-run`",
+        "vm.place vm.create.plan plan.vm.replace plan.sequence network.create.plan",
     ),
     LeftOut(
         "Act on one node's part, or read one item, of a list",
         "the page's list for the whole cluster",
         "condition.read health component.read node.capacity alert.list audit.list user.read"
-        " image.list image.read image.delete cluster.image.read trash.list usage.list"
+        " image.list image.read image.delete cluster.image.read trash.list"
         " vm.disk.read vm.nic.read vm.snapshot.read vm.firewall.rule.read vm.firewall.rule.remove"
         " backup.target.read backup.schedule.read backup.read pool.read replica.read trash.read"
         " cluster.node.read token.read account.token.read login.read grant.read group.read"
