@@ -67,11 +67,14 @@ def cluster(folder: Path) -> Iterator[dict[str, Node]]:
 def draw(node: Node, folder: Path) -> None:
     token = (node.data / "secrets" / "admin.token").read_text().strip()
     with launch_chromium(folder / "browser") as browser:
-        browser.resize(1440, 900)
+        browser.resize(1360, 800)
         browser.send_command("Emulation.setScrollbarsHidden", hidden=True)
         browser.log_in(node.page, token)
         browser.wait_for_text("3 of 3 nodes")
-        browser.wait("document.querySelectorAll('figure').length === 4")
+        graphs_end = browser.wait(
+            "document.querySelector('.card:has(figure)').getBoundingClientRect().bottom"
+        )
+        browser.resize(1360, round(graphs_end) + 15)
         PICTURE.write_bytes(browser.screenshot())
 
 
