@@ -199,7 +199,7 @@ def two_sites(lan: Lan) -> None:
 def _delete_vms(host: Host) -> None:
     table, _, _notes = host.run("novacron vm list").partition("\n\n")
     rows = table.splitlines()[1:]
-    host.run(f"novacron vm delete --force --yes {' '.join(row.split()[0] for row in rows)}")
+    host.run(f"novacron vm delete --force {' '.join(row.split()[0] for row in rows)}")
 
 
 def _until(command: str, pattern: str) -> Callable[[Host], None]:

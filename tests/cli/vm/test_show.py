@@ -6,6 +6,7 @@ import io
 import json
 import os
 import re
+import sys
 from collections.abc import Callable
 
 import pytest
@@ -226,25 +227,15 @@ def test_what_is_deleted_and_said(
     assert rest.deleted == [f"{VMS}/{path}"]
 
 
-@pytest.mark.parametrize(
-    ("option", "answer", "is_asked", "is_deleted"),
-    [
-        ("-f", "", True, False),
-        ("-f", "y", True, True),
-        ("--yes", "", False, True),
-        ("--trash", "", False, True),
-    ],
-)
-def test_a_person_is_asked_before_a_permanent_deletion(
-    run: Run, node: DataDirectory, rest: Answers, monkeypatch, option, answer, is_asked, is_deleted
+def test_a_script_that_runs_at_a_terminal_deletes_without_a_question(
+    run: Run, node: DataDirectory, rest: Answers, monkeypatch
 ) -> None:
-    monkeypatch.setattr("sys.stdin", io.StringIO(f"{answer}\n"))
-    monkeypatch.setattr("novacron.cli.vm.deletion._is_at_terminal", lambda args: True)
-    for query in ("force=true", "force=false", "force=false&trash=true"):
-        ends(rest, f"{VMS}/web?{query}")
-    status, _, err = run("vm", "delete", "web", option, *at(node))
-    assert ("Delete web permanently? [y/N]" in err, "--trash" in err) == (is_asked, is_asked)
-    assert (status == 0, bool(rest.deleted)) == (is_deleted, is_deleted)
+    monkeypatch.setattr("sys.stdin", io.StringIO("the script's next line\n"))
+    for stream in (sys.stdin, sys.stdout):
+        monkeypatch.setattr(stream, "isatty", lambda: True)
+    ends(rest, f"{VMS}/web?force=false")
+    assert run("vm", "delete", "web", *at(node))[0] == 0
+    assert (rest.deleted, sys.stdin.tell()) == ([f"{VMS}/web?force=false"], 0)
 
 
 def test_one_of_several_that_is_refused_leaves_the_others_alone(
