@@ -22,6 +22,24 @@ POLICY = (
     b"require-trusted-types-for 'script'; trusted-types 'none'"
 )
 
+MOVED = {
+    "guide/api-changes.html": "reference/api-changes.html",
+    "guide/api-lists.html": "reference/api-lists.html",
+    "guide/api-retries.html": "reference/api-retries.html",
+    "guide/cluster-size.html": "reference/cluster-size.html",
+    "guide/confinement.html": "reference/security.html#what-a-compromised-qemu-can-reach",
+    "guide/cut-off-hosts.html": "reference/cut-off-hosts.html",
+    "guide/large-vms.html": "reference/large-vms.html",
+    "guide/moving-in-limits.html": "reference/moving-in-limits.html",
+    "guide/network.html": "reference/node-network.html",
+    "guide/prediction.html": "reference/node-network.html#predictions",
+    "guide/project-names.html": "reference/project-names.html",
+    "guide/san-limits.html": "reference/san-limits.html",
+    "guide/secrets.html": "reference/security.html#stored-passwords-and-keys",
+    "reference/figures-gate.html": "internals/gate.html#the-budget",
+}
+"""The pages that release 0.2.0 served, which bookmarks and operators' own runbooks still name."""
+
 _FILE_NAME = re.compile(r"([a-z]{1,20}/)?[A-Za-z0-9-]{1,80}\.[a-z]{2,4}")
 _NOT_BUILT = b"""\
 This node has no manual, because it runs from a checkout, or from a wheel that was built without one.
@@ -42,6 +60,10 @@ async def serve_manual(scope: Scope, send: Send) -> None:
         await send_file(scope, send, file, POLICY)
     elif not await trio.Path(MANUAL, "index.html").exists():
         await respond(send, 404, _NOT_BUILT, b"text/plain; charset=utf-8")
+    elif name in MOVED:
+        # Not permanent, so that browsers do not remember it if a later release uses the name again.
+        location = "../" * name.count("/") + MOVED[name]
+        await respond(send, 307, b"", b"text/plain", [(b"location", location.encode())])
     else:
         raise RouteNotFoundError(
             f"the manual has no page {name[:200]}", remedy="its contents are at /manual/"

@@ -106,6 +106,19 @@ async def test_a_node_serves_every_file_and_nothing_beside_them(
             assert (await client.get(f"/manual/{name}")).status_code == 404
 
 
+async def test_the_address_of_a_moved_page_leads_to_its_text(
+    node: Node, manual: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(manual_pages, "MANUAL", manual)
+    assert "guide/secrets.html" in manual_pages.MOVED
+    async with calling(node, path_prefix="/novacron") as client:
+        for former, present in manual_pages.MOVED.items():
+            name, _, anchor = present.partition("#")
+            page = await client.get(f"/novacron/manual/{former}", follow_redirects=True)
+            assert (page.status_code, page.url.path) == (200, f"/novacron/manual/{name}")
+            assert not anchor or f'id="{anchor}"' in page.text, present
+
+
 async def test_a_node_without_the_manual_says_how_to_get_it(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
