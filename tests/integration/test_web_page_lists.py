@@ -74,6 +74,11 @@ def check_filters(page: Browser) -> None:
         "tag:prod state:running": 0,
         "tag:prod vm-23": 2,
         "tag:prod host:elsewhere": 0,
+        "tag:prod, host:elsewhere": 0,
+        "tag:prod,state:running": 0,
+        "tag:prod , state:stopped": 60,
+        "tag:prod,test, -tag:test": 60,
+        "-tag: state:running": 0,
         "tga:prod": 0,
     }.items():
         enter(page, typed)

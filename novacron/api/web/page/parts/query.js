@@ -23,7 +23,10 @@ export class Query {
     this.text = text;
     const byKey = new Map(filters.flatMap((one) => [one.key, one.alias].filter(Boolean).map((key) => [key, one])));
     // Only known keys begin a filter, since addresses have colons too.
-    const pattern = new RegExp(String.raw`(-?)(${[...byKey.keys()].join("|") || "(?!)"})[:=]\s*(${VALUE}(?:,\s*${VALUE})*,?)?|\S+`, "gi");
+    const keys = [...byKey.keys()].join("|") || "(?!)";
+    // In `tag:prod, node:a` the node is no second tag: the list would have the VMs of all nodes.
+    const value = `(?!-?(?:${keys})[:=])${VALUE}`;
+    const pattern = new RegExp(String.raw`(-?)(${keys})[:=]\s*(${value}(?:\s*,\s*${value})*)?(?:\s*,)?|\S+`, "gi");
     for (const [typed, minus, key, listed = ""] of text.matchAll(pattern)) {
       const values = [...listed.matchAll(new RegExp(VALUE, "g"))].map(([value]) => value.replaceAll('"', "").toLowerCase());
       this.#parts.push(key ? { typed, filter: byKey.get(key.toLowerCase()), values, isNegated: Boolean(minus) } : { typed, word: typed.toLowerCase() });
