@@ -188,3 +188,15 @@ def test_a_pulled_cable_is_one_banner_and_one_alert_and_no_dialog_suggests_a_tak
     browser.wait_for_text("2 more alerts from the same fault", "tbody")
     assert browser.evaluate("document.querySelectorAll('tbody tr').length") == 1
     look(browser, "alerts-cable")
+
+    is_open = "document.querySelector('tbody details').open"
+    browser.click("2 more alerts from the same fault")
+    browser.evaluate("dispatchEvent(new Event('redraw'))")
+    assert not browser.evaluate(is_open), "a poll undoes what the user has chosen"
+    alerts[0]["severity"] = "critical"
+    browser.mock_response(
+        "/cluster/alerts", node.ask("cluster/alerts") | {"alerts": with_groups(alerts)}
+    )
+    browser.evaluate("location.hash = '#/alerts?q=severity:critical'")
+    browser.wait_for_text("NovaCronNetworkDown on node-a: critical", "tbody")
+    assert browser.text(".list-tools small") == "1 of 1"

@@ -64,6 +64,8 @@ function patchNode(old, fresh) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return old;
   }
+  // What the user has opened or closed stays so. A view that must decide anew changes the key.
+  if (old.localName === "details") fresh.open = old.open;
   for (const name of old.getAttributeNames()) {
     // table-fit.js measures the layout of a table.
     if (!fresh.hasAttribute(name) && name !== "data-layout") old.removeAttribute(name);

@@ -18,9 +18,13 @@ const siteShortcut = ({ name }) => name.startsWith("NovaCronSite") && !isMember(
 function alertsBelow({ below }) {
   const item = ({ name, node, state, severity, summary }) => h("li", {}, summary, note(`${name} on ${node}: ${severity}, ${state}`));
   // One that is critical must be seen, whatever leads it.
-  const open = below.length <= MAX_OPEN || below.some((one) => one.severity === "critical");
-  return below.length > 0 && h("details", { open }, h("summary", {}, `${count(below.length, "more alert")} from the same fault`), h("ul", { class: "consequences" }, below.map(item)));
+  const critical = below.filter((one) => one.severity === "critical").length;
+  const open = below.length <= MAX_OPEN || critical > 0;
+  return below.length > 0 && h("details", { open, key: critical }, h("summary", {}, `${count(below.length, "more alert")} from the same fault`), h("ul", { class: "consequences" }, below.map(item)));
 }
+
+// A warning may lead a critical alert, which a filter for critical ones must not hide.
+const SEVERITY_FILTER = { key: "severity", title: "Severity", of: (alert) => [alert, ...alert.below].map((one) => one.severity) };
 
 const COLUMNS = [
   { title: "Alert", value: (alert) => alert.name },
@@ -53,7 +57,7 @@ const deliveryWarning = ({ node, kind, name, error }) =>
 export default (tab) => {
   if (tab === "receivers" && !isMember()) return receiversView();
   let nodes = [];
-  const listing = new Listing("alerts", COLUMNS, null, { filters: [byNode(() => nodes), { key: "severity", title: "Severity", of: (alert) => alert.severity }] });
+  const listing = new Listing("alerts", COLUMNS, null, { filters: [byNode(() => nodes), SEVERITY_FILTER] });
   const ofChosenNodes = (rows) => rows.filter((row) => listing.admits("node", row));
 
   return {
