@@ -17,3 +17,8 @@ def test_the_nodes_behind_the_newest_release_are_named() -> None:
 
 def test_equal_and_unknown_releases_need_no_note() -> None:
     assert note(a="0.2.0", b="0.2.0", c=None) == note(a=None) == []
+
+
+def test_a_development_build_is_older_than_its_release() -> None:
+    assert note(a="0.4.0-dev", b="0.4.0") == ["older than NovaCron 0.4.0: a (0.4.0-dev)"]
+    assert note(a="0.4.0-dev", b="0.3.0") == ["older than NovaCron 0.4.0-dev: b (0.3.0)"]
