@@ -270,7 +270,11 @@ groups:
           runbook: docs/runbook/alerts.md#a-vm-is-not-running
 
       - alert: NovaCronVmTakenOver
-        expr: time() - novacron_vm_takeover_timestamp_seconds < 900
+        # The last line is for a node that names no peer, as one of release 0.2.0.
+        expr: >-
+          (time() - novacron_vm_takeover_timestamp_seconds < 900)
+          * ignoring (peer) group_left (peer) novacron_vm_takeover_peer
+          or ignoring (peer) time() - novacron_vm_takeover_timestamp_seconds < 900
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.vm }} on {{ $labels.instance }} was taken over from {{ $labels.peer }}"
@@ -393,7 +397,11 @@ groups:
           runbook: docs/runbook/alerts.md#a-migration-failed
 
       - alert: NovaCronReplicaBehind
-        expr: time() - (novacron_vm_replica_timestamp_seconds > 0) > 2 * novacron_vm_replica_interval_seconds
+        # The last line is for a node that names no peer, as one of release 0.2.0.
+        expr: >-
+          (time() - (novacron_vm_replica_timestamp_seconds > 0) > 2 * novacron_vm_replica_interval_seconds)
+          * ignoring (peer) group_left (peer) novacron_vm_replica_peer
+          or ignoring (peer) time() - (novacron_vm_replica_timestamp_seconds > 0) > 2 * novacron_vm_replica_interval_seconds
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -95,8 +95,11 @@ def lost(peer: str) -> list[Any]:
     return [("node_lost", {"peer": peer}, 1), ("node_unreachable", {"peer": peer}, 1)]
 
 
-def taken(vm: str, peer: str) -> Any:
-    return "vm_takeover_timestamp_seconds", {"vm": vm, "peer": peer}, START + trio.current_time()
+def taken(vm: str, peer: str) -> list[Any]:
+    return [
+        ("vm_takeover_timestamp_seconds", {"vm": vm}, START + trio.current_time()),
+        ("vm_takeover_peer", {"vm": vm, "peer": peer}, 1),
+    ]
 
 
 def paths_down(nodes: str) -> Any:
@@ -111,7 +114,7 @@ async def test_a_lost_host_is_one_message_and_its_return_another(
     cluster: Cluster, mock_clock
 ) -> None:
     a, c = cluster.start("a", "c")
-    a.samples, c.samples = lost("b"), [*lost("b"), taken("web", "b")]
+    a.samples, c.samples = lost("b"), [*lost("b"), *taken("web", "b")]
     [text] = await cluster.run(10)
     assert text.splitlines() == [
         "[FIRING] NovaCronNodeLost: b is down, or cut off from the quorum",
@@ -136,9 +139,9 @@ async def test_a_second_fault_and_an_outlasting_consequence_are_sent(
     cluster: Cluster, mock_clock
 ) -> None:
     a, c = cluster.start("a", "c")
-    a.samples, c.samples = lost("b"), [*lost("b"), taken("web", "b")]
+    a.samples, c.samples = lost("b"), [*lost("b"), *taken("web", "b")]
     await cluster.run(5)
-    c.samples += [("vm_down", {"vm": "db"}, 1), taken("mail", "d")]
+    c.samples += [("vm_down", {"vm": "db"}, 1), *taken("mail", "d")]
     texts = await cluster.run(3)
     assert len(texts) == 2
     assert "mail on c was taken over from d" in texts[0]

@@ -65,7 +65,10 @@ SERIES = {
     'novacron_vm_disk_failing{vm="web",pool="team"}': gauge(0, 1),
     'novacron_vm_disk_error_timestamp_seconds{vm="web",pool="team"}': gauge(-1000, TROUBLE.start),
     'novacron_vm_crash_timestamp_seconds{vm="web"}': gauge(-1000, TROUBLE.start),
-    'novacron_vm_takeover_timestamp_seconds{vm="web",peer="c"}': gauge(-1000, TROUBLE.start),
+    'novacron_vm_takeover_timestamp_seconds{vm="web"}': gauge(-1000, TROUBLE.start),
+    'novacron_vm_takeover_peer{vm="web",peer="c"}': gauge(1, 1),
+    'novacron_vm_takeover_timestamp_seconds{vm="of-0.2.0"}': gauge(-1000, TROUBLE.start),
+    'novacron_vm_replica_peer{vm="web",peer="c"}': gauge(1, 1),
     'novacron_vm_exposed{vm="web"}': gauge(0, 1),
     'novacron_vm_promise_broken{vm="web",kind="start_order"}': gauge(0, 1),
     'novacron_vm_unfenced{vm="web"}': gauge(0, 1),
@@ -120,6 +123,7 @@ OWN = (
     "novacron_pool_free_bytes and on (job) up <= 0",
     "novacron_vm_down > 0 or ignoring (vm) up == 0 or process_open_fds > 10",
     "novacron_pool_free_bytes < on (instance) process_open_fds",
+    "novacron_node_state > on (instance) group_left () up",
     'novacron_http_requests_total{status=~"5[[:digit:]]3"} > 0',
     "novacron_node_state / on (component) novacron_component_retries_total or up == 0",
     # In trouble the first series is 0 / 0, and the second 1.
@@ -187,6 +191,19 @@ def test_the_first_event_of_a_counter_counts_and_a_clock_that_is_set_back_invent
     assert not evaluation.step(530.0, failed)
 
 
+def test_the_alerts_of_a_vm_name_the_peer_if_its_node_does() -> None:
+    def sample(name: str, value: float, **labels: str):
+        return f"novacron_vm_{name}", frozenset(labels.items()), value
+
+    samples = [sample("takeover_timestamp_seconds", 1000, vm=vm) for vm in ("web", "db")]
+    samples.append(sample("takeover_peer", 1, vm="web", peer="b"))
+    fired = AlertEvaluator(load().rules, 1000.0).step(1030.0, samples)
+    assert [(one.labels["vm"], one.labels.get("peer")) for one in fired] == [
+        ("web", "b"),
+        ("db", None),
+    ]
+
+
 def test_a_rule_that_a_reload_adds_takes_no_old_count_for_an_increase() -> None:
     evaluation = AlertEvaluator([], 1000.0)
     labels = frozenset({("result", "failed")})
@@ -215,6 +232,7 @@ def test_rules_are_replaced_and_ignored_by_name(tmp_path: Path, encoding: str) -
         ({"expr": "absent(up)"}, "absent() is supported only by Prometheus"),
         ({"expr": "up offset 5m"}, "offset"),
         ({"expr": "up > bool 1"}, "bool"),
+        ({"expr": "up * on (job) group_right () up"}, "group_right"),
         ({"expr": "rate(up[2d])"}, "more than a day"),
         ({"for": 5}, "with a unit"),
         ({"lables": {}}, "`lables`"),

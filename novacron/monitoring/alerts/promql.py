@@ -220,10 +220,13 @@ class PromqlQuery:
             return lambda history: _apply_set_operator(name, left(history), right(history), key)
         if name not in (*_ARITHMETIC, *_COMPARISONS):
             raise _unsupported_promql_error(name)
-        one_to_one = syntax.VectorMatchCardinality.OneToOne
-        if modifier and (modifier.return_bool or modifier.card != one_to_one):
-            raise _unsupported_promql_error("bool, group_left or group_right")
-        return lambda history: _apply_binary_operator(name, left(history), right(history), key)
+        cards = syntax.VectorMatchCardinality
+        if modifier and (modifier.return_bool or modifier.card == cards.OneToMany):
+            raise _unsupported_promql_error("bool or group_right")
+        copied = modifier.group_labels if modifier and modifier.card == cards.ManyToOne else None
+        return lambda history: _apply_binary_operator(
+            name, left(history), right(history), key, copied
+        )
 
 
 def _apply_set_operator(
@@ -239,7 +242,11 @@ def _apply_set_operator(
 
 
 def _apply_binary_operator(
-    name: str, left: Vector | float, right: Vector | float, key: Callable[[Labels], Labels]
+    name: str,
+    left: Vector | float,
+    right: Vector | float,
+    key: Callable[[Labels], Labels],
+    copied: Sequence[str] | None,
 ) -> Vector | float:
     """Apply an arithmetic or comparison operator. Raises ValueError on an ambiguous match."""
     if not isinstance(left, dict):
@@ -249,7 +256,7 @@ def _apply_binary_operator(
     elif not isinstance(right, dict):
         pairs = {labels: (value, right) for labels, value in left.items()}
     else:
-        pairs = _match_series(name, left, right, key)
+        pairs = _match_series(name, left, right, key, copied)
     if name in _ARITHMETIC:
         return {labels: _ARITHMETIC[name](*pair) for labels, pair in pairs.items()}
     vector_side = 0 if isinstance(left, dict) else 1
@@ -259,19 +266,31 @@ def _apply_binary_operator(
 
 
 def _match_series(
-    name: str, left: Vector, right: Vector, key: Callable[[Labels], Labels]
+    name: str,
+    left: Vector,
+    right: Vector,
+    key: Callable[[Labels], Labels],
+    copied: Sequence[str] | None,
 ) -> dict[Labels, tuple[float, float]]:
-    """Pair up the series of two vectors by label, rejecting duplicates as Prometheus does."""
-    theirs = {key(labels): value for labels, value in right.items()}
+    """Pair up the series of two vectors by label, rejecting duplicates as Prometheus does.
+
+    With ``group_left``, a series keeps its labels, and gets those in *copied* from the right.
+    """
+    theirs = {key(labels): labels for labels in right}
     if left and len(theirs) < len(right):
         raise ValueError(f"several series on the right of {name} match the same labels")
     pairs: dict[Labels, tuple[float, float]] = {}
     for labels, value in left.items():
         other = theirs.get(key(labels))
-        if other is not None and (name in _ARITHMETIC or _COMPARISONS[name](value, other)):
-            if key(labels) in pairs:
-                raise ValueError(f"several series on the left of {name} match the same labels")
-            pairs[key(labels)] = (value, other)
+        if other is None or not (name in _ARITHMETIC or _COMPARISONS[name](value, right[other])):
+            continue
+        result = key(labels)
+        if copied is not None:
+            kept = frozenset(pair for pair in labels if pair[0] not in copied)
+            result = kept | {pair for pair in other if pair[0] in copied}
+        if result in pairs:
+            raise ValueError(f"several series on the left of {name} match the same labels")
+        pairs[result] = (value, right[other])
     return pairs
 
 

@@ -30,7 +30,7 @@ MAY_DIFFER = (
     # The fail-over is shown as before, but no longer decides about locks.
     r"stored\.(taken|earlier_takeover)\b.*",
     # Its alert belongs to the node that took the VM over.
-    r"metrics\.novacron_vm_takeover_timestamp_seconds",
+    r"metrics\.novacron_vm_takeover_(timestamp_seconds|peer)",
     # Measured anew in another process.
     r"metrics\.novacron_vm_memory_bytes",
 )

@@ -39,8 +39,11 @@ _crashed = Gauge(
 )
 _taken = Gauge(
     "novacron_vm_takeover_timestamp_seconds",
-    "When this node took a VM over from a lost node, which is the peer.",
-    ("vm", "peer"),
+    "When this node took a VM over from a lost node.",
+    ("vm",),
+)
+_taken_from = Gauge(
+    "novacron_vm_takeover_peer", "1 for the node from which a VM was taken over.", ("vm", "peer")
 )
 _unfenced = Gauge(
     "novacron_vm_unfenced",
@@ -49,13 +52,14 @@ _unfenced = Gauge(
 )
 _copied = Gauge(
     "novacron_vm_replica_timestamp_seconds",
-    "The point in time of a VM's replica, which the peer holds; 0 until the first copy is complete.",
-    ("vm", "peer"),
+    "The point in time of a VM's replica; 0 until the first copy is complete.",
+    ("vm",),
+)
+_copied_to = Gauge(
+    "novacron_vm_replica_peer", "1 for the node that holds a VM's replica.", ("vm", "peer")
 )
 _interval = Gauge(
-    "novacron_vm_replica_interval_seconds",
-    "Configured replication interval of a VM.",
-    ("vm", "peer"),
+    "novacron_vm_replica_interval_seconds", "Configured replication interval of a VM.", ("vm",)
 )
 _kvm_lost = Gauge("novacron_kvm_lost", "1 if this host has had KVM, but starts its VMs emulated.")
 _size = Gauge("novacron_pool_size_bytes", "Size of a pool's file system.", ("pool",))
@@ -102,7 +106,7 @@ class FaultMetrics:
     def _update_vm_gauges(self) -> None:
         for gauge in (_down, _crashed, _taken, _unfenced, _copied, _interval):
             gauge.values.clear()
-        for gauge in (_disk_failing, _disk_failed):
+        for gauge in (_disk_failing, _disk_failed, _taken_from, _copied_to):
             gauge.values.clear()
         busy = self._tasks.all_busy()
         for id, vm in self._inventory.vms.items():
@@ -120,12 +124,15 @@ class FaultMetrics:
                 _crashed.set(state.crashed_at, name)
             # Not one from before a migration: this node would raise the alert anew.
             if vm.taken and vm.taken.at != (vm.earlier_takeover and vm.earlier_takeover.at):
-                _taken.set(vm.taken.at, name, vm.taken.node_name)
+                _taken.set(vm.taken.at, name)
+                _taken_from.set(1, name, vm.taken.node_name)
             if self._fence.risks_of(vm):
                 _unfenced.set(1, name)
             if replica := self._fence.replica(vm):
-                _copied.set(replica["copied_at"] or 0, name, replica["node"] or "")
-                _interval.set(vm.replicate_seconds, name, replica["node"] or "")
+                _copied.set(replica["copied_at"] or 0, name)
+                _interval.set(vm.replicate_seconds, name)
+                if replica["node"]:
+                    _copied_to.set(1, name, replica["node"])
 
     async def _update_pool_gauges(self, name: str) -> None:
         if (pool := next((one for one in self._pools.all() if one.name == name), None)) is None:

@@ -25,6 +25,13 @@ async def test_a_vm_counts_as_exposed_only_while_it_should_fail_over_and_cannot(
         assert EXPOSED.values == {}
 
 
+def test_released_metrics_keep_their_labels_and_others_name_the_peer():
+    assert {one.label_names for one in (faults._taken, faults._copied, faults._interval)} == {
+        ("vm",)
+    }
+    assert {one.label_names for one in (faults._taken_from, faults._copied_to)} == {("vm", "peer")}
+
+
 async def test_emulation_counts_as_a_loss_only_on_a_host_that_had_kvm(host):
     async with host.running() as a:
         await a.hypervisor.capabilities()
