@@ -104,8 +104,10 @@ def _is_news(
     args: argparse.Namespace, event: responses.EventView, task_states: dict[str, object]
 ) -> bool:
     """Return whether *event* tells of a change, and does not only wake those who follow the feed."""
+    if prints_json(args):  # A script may read a task's progress again at each of its events.
+        return True
     if event.get("kind") != "task":
-        return prints_json(args) or bool(event["data"])
+        return bool(event["data"])
     # Nodes of release 290191266 repeat a task's state at each step, as all do for a task's id.
     state = event["data"].get("state")
     is_news = task_states.get(event["subject"]) != state
