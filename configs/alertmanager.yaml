@@ -15,10 +15,11 @@ route:
       group_wait: 1m
 
 inhibit_rules:
-  - source_matchers: ['alertname="NovaCronNodeLost"']
+  # Alerts of release 0.2.0 lack the label peer, and two missing labels count as equal.
+  - source_matchers: ['alertname="NovaCronNodeLost"', 'peer!=""']
     target_matchers: ['alertname=~"NovaCron(NodeUnknown|VmTakenOver|ReplicaBehind)"']
     equal: [peer]
-  - source_matchers: ['alertname="NovaCronNodeUnknown"']
+  - source_matchers: ['alertname="NovaCronNodeUnknown"', 'peer!=""']
     target_matchers: ['alertname=~"NovaCron(VmTakenOver|ReplicaBehind)"']
     equal: [peer]
   - source_matchers: ['alertname="NovaCronNodeIsolated"']

@@ -165,6 +165,37 @@ async def test_a_pulled_cable_is_reported_by_its_host(cluster: Cluster, mock_clo
     assert "[FIRING] NovaCronHostCutOff" in text  # It is more severe than its cause.
 
 
+async def test_a_second_pulled_cable_is_another_message(cluster: Cluster, mock_clock) -> None:
+    a, b, c = cluster.start("a", "b", "c")
+    a.samples, b.samples, c.samples = [paths_down("b")], [paths_down("a, c")], [paths_down("b")]
+    await cluster.run(10)
+    a.samples, c.samples = [paths_down("b, c")], [paths_down("a, b")]  # Nothing changes for b.
+    assert first_lines(await cluster.run(5)) == [
+        "[FIRING] NovaCronNetworkDown: The second network is down from a towards b, c"
+    ]
+
+
+async def test_a_late_fail_over_is_another_message(cluster: Cluster, mock_clock) -> None:
+    a, c = cluster.start("a", "c")
+    a.samples, c.samples = lost("b"), lost("b")
+    await cluster.run(10)
+    c.samples += taken("web", "b")
+    assert await cluster.run(5) == ["[FIRING] NovaCronVmTakenOver: web on c was taken over from b"]
+
+
+async def test_a_fail_over_is_reported_if_its_cause_flaps_and_never_fires(
+    cluster: Cluster, mock_clock
+) -> None:
+    [a] = cluster.start("a")
+    web, texts = taken("web", "b"), []
+    for _ in range(4):
+        a.samples = [*lost("b")[1:], *web]
+        texts += await cluster.run(3)
+        a.samples = web
+        await a.evaluate()
+    assert texts == ["[FIRING] NovaCronVmTakenOver: web on a was taken over from b"]
+
+
 @pytest.mark.parametrize("obstacle", ["cannot deliver", "other receiver", "only critical"])
 async def test_another_node_reports_what_the_first_will_not(
     cluster: Cluster, mock_clock, obstacle
@@ -178,6 +209,18 @@ async def test_another_node_reports_what_the_first_will_not(
     a.samples, b.samples, c.samples = [paths_down("b")], [paths_down("a, c")], [paths_down("b")]
     texts = [one for one in first_lines(await cluster.run(4)) if "from b" not in one]
     assert texts == ["[FIRING] NovaCronNetworkDown: The second network is down from a towards b"]
+
+
+async def test_one_node_takes_the_place_of_a_notifying_node_that_dies(
+    cluster: Cluster, mock_clock
+) -> None:
+    for node in cluster.start("a", "c", "d"):
+        node.samples = lost("b")
+    assert len(await cluster.run(12)) == 1
+    del cluster.nodes["a"]
+    assert first_lines(await cluster.run(4)) == [
+        "[FIRING] NovaCronNodeLost: b is down, or cut off from the quorum"
+    ]
 
 
 async def test_nodes_that_cannot_ask_each_other_both_report(cluster: Cluster, mock_clock) -> None:
@@ -233,6 +276,8 @@ def test_the_shipped_alertmanager_configuration_groups_alike(tmp_path: Path) -> 
         {"alertname": "VmTakenOver", "instance": "c", "peer": "b"},
         {"alertname": "VmTakenOver", "instance": "c", "peer": "d"},
         *({"alertname": "NetworkDown", "instance": one, "network": "first"} for one in "ac"),
+        # Release 0.2.0 names no peer, so these two may have nothing to do with each other.
+        *({"alertname": name, "instance": "old"} for name in ("NodeUnknown", "ReplicaBehind")),
     ]
     alerts = [
         {"labels": one | {"job": "novacron", "alertname": f"NovaCron{one['alertname']}"}}
@@ -249,5 +294,6 @@ def test_the_shipped_alertmanager_configuration_groups_alike(tmp_path: Path) -> 
                 for group in groups
             )
 
-        expected = [["NovaCronNetworkDown"] * 2, ["NovaCronNodeLost"] * 2, ["NovaCronVmTakenOver"]]
+        expected = [["NovaCronNetworkDown"] * 2, ["NovaCronNodeLost"] * 2]
+        expected += [[f"NovaCron{one}"] for one in ("NodeUnknown", "ReplicaBehind", "VmTakenOver")]
         wait_until(lambda: notifications() == list(map(json.dumps, expected)))

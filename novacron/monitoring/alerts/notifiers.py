@@ -16,7 +16,7 @@ from typing import Final
 from pydantic import FiniteFloat
 
 from novacron.monitoring.alerts.core import Alert
-from novacron.monitoring.alerts.grouping import CAUSES, NodeAlert, find_groups
+from novacron.monitoring.alerts.grouping import AFTER_SECONDS, CAUSES, NodeAlert, find_groups
 from novacron.monitoring.alerts.promql import Labels
 from novacron.orchestration.frame.peer_calls import Empty, PeerCall, PeerMessage, ask_each
 from novacron.orchestration.frame.peers import Peers
@@ -25,6 +25,10 @@ from novacron.record import Record
 QUERY_SECONDS: Final = 3.0
 MAX_BELOW: Final = 20
 """Of the summaries that a message lists below an alert."""
+MAX_WAIT_SECONDS: Final = 480.0
+"""How long an alert waits for one that is to lead it, but may flap and never fire. It is longer than
+any cause is pending, and shorter than the alert of a fail-over lasts."""
+_NETWORK, _TAKEN_OVER = "NovaCronNetworkDown", "NovaCronVmTakenOver"
 
 
 class ActiveAlert(PeerMessage):
@@ -32,6 +36,7 @@ class ActiveAlert(PeerMessage):
     summary: str
     since: FiniteFloat
     rank: int
+    is_pending: bool = False
     sent_to: frozenset[str] = frozenset()
     """The audiences that have been notified of it."""
 
@@ -42,6 +47,7 @@ class ActiveAlert(PeerMessage):
             summary=alert.summary,
             since=alert.since,
             rank=alert.rank,
+            is_pending=alert.state != "firing",
             sent_to=frozenset(sent_to),
         )
 
@@ -80,7 +86,7 @@ async def ask_peers(peers: Peers) -> dict[str, ActiveAlerts]:
     return {names[id]: one for id, one in found.items()}
 
 
-def share_of(node: str, audience: str, reports: Mapping[str, ActiveAlerts]) -> Share:
+def share_of(node: str, audience: str, reports: Mapping[str, ActiveAlerts], now: float) -> Share:
     """Return what *node* has to tell *audience*, given the *reports* of all nodes, itself too."""
     rows = [(name, alert) for name, report in reports.items() for alert in report.alerts]
     # Not those that fire: two nodes must agree whichever of them runs its rules first.
@@ -96,9 +102,24 @@ def share_of(node: str, audience: str, reports: Mapping[str, ActiveAlerts]) -> S
         delivers = name == node or audience in reports[name].audiences
         return delivers and alert.rank >= reports[name].min_rank and alerts[index].name in CAUSES
 
+    def stands_for(lead: int, index: int) -> bool:
+        cause, alert = rows[lead][1], rows[index][1]
+        # Whoever is woken only by critical alerts must hear of a critical consequence.
+        if alert.rank > cause.rank:
+            return False
+        if cause.is_pending:
+            return now - alert.since < MAX_WAIT_SECONDS
+        # It would be over before the next reminder lists it.
+        return alerts[index].name != _TAKEN_OVER or alert.since <= cause.since + AFTER_SECONDS
+
     withheld, below = set(), {}
     for _, members in find_groups(alerts):
-        lead = next(filter(can_lead, members), None)
+        # Paths that fail later are news, although the alert of an earlier cable stays the same.
+        paths = [alerts[one].since for one in members if alerts[one].name == _NETWORK]
+        recent = [
+            one for one in members if not paths or alerts[one].since >= max(paths) - AFTER_SECONDS
+        ]
+        lead = next(filter(can_lead, recent), None)
         if lead is None:
             continue
         for index in (one for one in members if rows[one][0] == node):
@@ -107,8 +128,7 @@ def share_of(node: str, audience: str, reports: Mapping[str, ActiveAlerts]) -> S
                 below[key] = _summaries(
                     [rows[one][1] for one in members if one != lead], rows[lead][1]
                 )
-            # Whoever is woken only by critical alerts must hear of a critical consequence.
-            elif rows[index][1].rank <= rows[lead][1].rank:
+            elif stands_for(lead, index):
                 withheld.add(key)
     return Share(withheld, below)
 

@@ -170,7 +170,7 @@ class Alerting:
         others = await self._ask_peers() if self._ask_peers else {}
         reports = {**others, self._node: self._report(audiences)}
         return {
-            receiver.id: notifiers.share_of(self._node, audience, reports)
+            receiver.id: notifiers.share_of(self._node, audience, reports, clock.wall())
             for receiver, audience in audiences.items()
         }
 
