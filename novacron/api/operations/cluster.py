@@ -101,14 +101,16 @@ class Cluster(Group):
             "nodes": nodes,
         }
 
-    def _own_entries(self, caller: Caller, vms: Sequence[responses.VmSummary]) -> Any:
+    def _own_entries(
+        self, caller: Caller, vms: Sequence[responses.VmSummary]
+    ) -> list[responses.VmSummary]:
         """Return them as JSON text, unless a filter needs the entries themselves."""
         if not caller.takes_json_text or caller.scope.listed is not None:
             return [*vms]
         from novacron.api.operations.own_vms import EncodedOwnVms
 
         self._encoded_own = self._encoded_own or EncodedOwnVms()
-        return self._encoded_own.encode(vms)
+        return self._encoded_own.in_place_of(vms)
 
     @operation("vm.name.history", "GET /cluster/former-vm-names", action="vm.read")
     @members(shows="former_names")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from novacron.api.json_text import JsonText, encode
 from novacron.record import Record
@@ -26,6 +26,10 @@ class _Row(Record):
 class EncodedOwnVms:
     def __init__(self) -> None:
         self._rows: dict[VmId, _Row] = {}
+
+    def in_place_of(self, vms: Iterable[responses.VmSummary]) -> list[responses.VmSummary]:
+        """Return the text of *vms*, which a response that is sent as JSON takes for the list."""
+        return cast("list[responses.VmSummary]", self.encode(vms))
 
     def encode(self, vms: Iterable[responses.VmSummary]) -> JsonText:
         """Return *vms* as a JSON array."""

@@ -181,7 +181,7 @@ def test_an_existing_file_wins_over_a_source(command: Command, rest: Answers) ->
 def test_ctrl_c_leaves_the_import_running_and_says_so(node: DataDirectory, rest: Answers) -> None:
     rest.tasks[TASK] = task_view("source.import", "old")
     with closing(Terminal("--data-dir", str(node.root), "vm", "import", "old:shop")) as terminal:
-        terminal.until(b"source.import old")
+        terminal.until(b"Importing VMs from source old")
         assert b"the sound card" in terminal.shown
         terminal.process.send_signal(signal.SIGINT)
         assert terminal.wait_exit() == 130
