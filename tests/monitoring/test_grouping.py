@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 import trio
 import yaml
 
+from novacron.cli.node.alerts import _format_alerts
 from novacron.config.schema import MonitoringSettings
 from novacron.monitoring.alerts import service
 from novacron.monitoring.alerts.grouping import GROUPED, with_groups
@@ -133,6 +135,26 @@ async def test_a_lost_host_is_one_message_and_its_return_another(
     assert resolved + await cluster.run(5) == [
         "[RESOLVED] NovaCronNodeLost: b is down, or cut off from the quorum"
     ]
+
+
+async def test_a_fail_over_is_listed_below_its_cause_while_that_is_pending(
+    cluster: Cluster, mock_clock
+) -> None:
+    [a] = cluster.start("a")
+    a.samples = [("vm_down", {"vm": "db"}, 1)]
+    await a.evaluate()
+    mock_clock.jump(20)
+    a.samples += [*lost("b"), *taken("web", "b"), ("vm_unfenced", {"vm": "web"}, 1)]
+    await a.evaluate()
+    table, *notes = _format_alerts(await a.view(), merged=False)
+    assert re.findall(r"(?m)^(.*?)NovaCron(\w+) +(\w+)", table) == [
+        ("", "NodeLost", "pending"),
+        ("- ", "VmTakenOver", "firing"),
+        ("- ", "NodeUnknown", "pending"),
+        ("", "VmDown", "pending"),
+        ("", "VmUnfenced", "pending"),  # The pool lacked its fence before the host was lost.
+    ]
+    assert "NovaCronVmTakenOver: The VM boots as after a power cut" in "".join(notes)
 
 
 async def test_a_second_fault_and_an_outlasting_consequence_are_sent(

@@ -46,10 +46,15 @@ def _format_alerts(
     ]
     none = "no alerts on the nodes that responded" if response.get("missing_nodes") else "no alerts"
     yield table(("alert", *node, "state", "severity", "since", "summary"), rows) if rows else none
+    # Only a cause that fires gives its own advice in place of that of the alerts below it.
+    explained = {
+        one["group"] for one in response["alerts"] if one.get("leads") and one["state"] == "firing"
+    }
     advice = [
         f"{one['name']}: {one['description']}" + (one["runbook"] and f" See {one['runbook']}")
         for one, is_below in grouped
-        if one["state"] == "firing" and one["description"] and not is_below
+        if one["state"] == "firing" and one["description"]
+        if not (is_below and one["group"] in explained)
     ]
     problems = [
         one if isinstance(one, str) else f"{one['node']}: {one['problem']}"
@@ -65,22 +70,17 @@ def _format_alerts(
 
 
 def _leads_first(alerts: Sequence[responses.Alert]) -> list[tuple[responses.Alert, bool]]:
-    """Return each alert and whether it stands below the one before it that leads its group."""
+    """Return each alert and whether it stands below the one before it that leads its group.
+
+    A group takes the place of its first alert, so that what fires stays at the top.
+    """
     # A member of a project may see an alert, but not the one that leads it.
-    below: dict[str, list[responses.Alert]] = {
-        one["group"]: [] for one in alerts if one.get("leads")
-    }
-    tops = []
-    for one in alerts:
-        if not one.get("leads") and one.get("group") in below:
-            below[one["group"]].append(one)
-        else:
-            tops.append(one)
-    return [
-        (one, one is not top)
-        for top in tops
-        for one in (top, *(below[top["group"]] if top.get("leads") else ()))
-    ]
+    led = {one["group"] for one in alerts if one.get("leads")}
+    blocks: dict[str | int, list[responses.Alert]] = {}
+    for index, one in enumerate(alerts):
+        block = blocks.setdefault(one["group"] if one.get("group") in led else index, [])
+        block.insert(0 if one.get("leads") else len(block), one)
+    return [(one, one is not block[0]) for block in blocks.values() for one in block]
 
 
 def _rule_row(one: responses.AlertRule) -> list[object]:

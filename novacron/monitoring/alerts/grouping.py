@@ -151,11 +151,8 @@ def with_groups(listed: Sequence[Listed]) -> list[Listed]:
         cast("Listed", {key: one for key, one in row.items() if key not in ("group", "leads")})
         for row in listed
     ]
-    for subject, all_members in find_groups(alerts):
-        lead, members = all_members[0], all_members
-        # An alert that fires does not go below one that may never fire.
-        if listed[lead]["state"] != "firing":
-            members = [index for index in members if listed[index]["state"] != "firing"]
-        for index in members if members[1:] else ():
-            found[index]["group"], found[index]["leads"] = subject, index == lead
+    # A pending cause leads too: a fail-over fires at once, and its lost host a minute later.
+    for subject, members in find_groups(alerts):
+        for index in members:
+            found[index]["group"], found[index]["leads"] = subject, index == members[0]
     return found

@@ -1,6 +1,6 @@
 // Alerts of all nodes, and at #/alerts/receivers where they are sent.
 
-import { foldAlerts } from "../parts/alert-groups.js";
+import { firingOf, foldAlerts } from "../parts/alert-groups.js";
 import { loadReceivers, receivers } from "../parts/alert-receivers.js";
 import { get } from "../parts/api.js";
 import { byNode, missingAmong, missingNodeWarnings, NODE_COLUMN } from "../parts/cluster.js";
@@ -15,12 +15,14 @@ const MAX_OPEN = 5;
 
 const siteShortcut = ({ name }) => name.startsWith("NovaCronSite") && !isMember() && link("Open Sites", "sites");
 
-function alertsBelow({ below }) {
+function alertsBelow(alert) {
+  const { below } = alert;
   const item = ({ name, node, state, severity, summary }) => h("li", {}, summary, note(`${name} on ${node}: ${severity}, ${state}`));
-  // One that is critical must be seen, whatever leads it.
-  const critical = below.filter((one) => one.severity === "critical").length;
-  const open = below.length <= MAX_OPEN || critical > 0;
-  return below.length > 0 && h("details", { open, key: critical }, h("summary", {}, `${count(below.length, "more alert")} from the same fault`), h("ul", { class: "consequences" }, below.map(item)));
+  // One that is critical must be seen, whatever leads it, and so must one that fires before its cause.
+  const firing = firingOf(alert);
+  const urgent = below.filter((one) => one.severity === "critical" || firing.includes(one)).length;
+  const open = below.length <= MAX_OPEN || urgent > 0;
+  return below.length > 0 && h("details", { open, key: urgent }, h("summary", {}, `${count(below.length, "more alert")} from the same fault`), h("ul", { class: "consequences" }, below.map(item)));
 }
 
 // A warning may lead a critical alert, which a filter for critical ones must not hide.

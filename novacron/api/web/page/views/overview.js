@@ -1,6 +1,6 @@
 // The cluster at a glance.
 
-import { foldAlerts } from "../parts/alert-groups.js";
+import { firingOf, foldAlerts } from "../parts/alert-groups.js";
 import { get, getOptional } from "../parts/api.js";
 import { CAPACITY_COLUMNS, nodeStateBadge, usedCpus, usedMemory } from "../parts/capacity.js";
 import { nodeSelector, selectedNode } from "../parts/cluster.js";
@@ -54,7 +54,7 @@ function summaryTiles(nodes) {
 }
 
 function firingAlertsBanner(alerts) {
-  const found = foldAlerts(alerts).filter((alert) => alert.state === "firing");
+  const found = foldAlerts(alerts).flatMap(firingOf);
   const names = [...new Set(found.map(({ name, node, labels }) => `${name} ${(labels.vm ?? labels.peer) ? `for ${labels.vm ?? labels.peer}` : `on ${node}`}`))];
   const text = names.slice(0, 5).join(", ") + (names.length > 5 ? ", …" : "");
   return found.length > 0 && warning(link(`${count(found.length, "alert")} firing`, "alerts"), `: ${text}`);
