@@ -91,3 +91,17 @@ def test_a_failed_task_reports_only_what_it_has_put_into_the_trash():
     [item] = shown["report"]["items"]
     assert (shown["outcome"], item["time"]) == ("failed", 9.0)
     assert item["remedy"] == "undo with `novacron trash restore 1f0c1f0c --name web`"
+
+
+def test_a_check_with_an_unknown_status_is_counted_and_placed_as_a_warning():
+    checks = [BOOT | {"status": "novel"}, BOOT | {"status": "left_out"}, BOOT]
+    report = words("cluster.test", {"seconds": 2, "checks": checks, "failed": []})["report"]
+    assert report["summary"] == "0 failed, 1 warning, 1 left out, 1 ok, in 2.0 s."
+    assert [one["status"] for one in report["items"]] == ["ok", "left out", "warning"]
+
+
+def test_a_report_repeats_neither_a_label_nor_a_note():
+    assert words("vm.migrate", {"warning": "warning: slow"})["report"]["warnings"] == ["slow"]
+    result = {"restored": [], "existing": [], "notes": ["no pool"], "warning": "no pool"}
+    report = words("backup.restore_all", result)["report"]
+    assert (report["warnings"], report["remarks"]) == (["no pool"], [])

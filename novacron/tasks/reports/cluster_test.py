@@ -27,25 +27,30 @@ def report_checks(result: responses.ClusterTestResult) -> responses.TaskReport:
     if not checks:
         return new_report("No test has left anything.")
     names = [*dict.fromkeys(one["check"] for one in checks)]
-    ranks = {status: index for index, status in enumerate(_STATUSES)}
+    ranks = {status: index for index, status in enumerate(_STATUSES.values())}
 
     def place(one: responses.ClusterCheck) -> tuple[int, int, str]:
         # Hosts are tested at once, but migrations one after the other.
         name = "" if one["check"] == "migration" else _name_of(one)
-        return ranks.get(one["status"], 0), names.index(one["check"]), name
+        return ranks[_status_of(one)], names.index(one["check"]), name
 
-    counts = Counter(one["status"] for one in checks)
+    counts = Counter(map(_status_of, checks))
     return new_report(
         f"{counts['failed']} failed, {format_count(counts['warning'], 'warning')}, "
-        f"{counts['left_out']} left out, {counts['passed']} ok, in {format_seconds(result['seconds'])}.",
+        f"{counts['left out']} left out, {counts['ok']} ok, in {format_seconds(result['seconds'])}.",
         map(_item_of, sorted(checks, key=place)),
         remarks=remark("This test has not proved", result.get("unproved")),
     )
 
 
+def _status_of(check: responses.ClusterCheck) -> responses.ReportStatus:
+    return _STATUSES.get(check["status"], "warning")  # What is unknown must not pass for ok.
+
+
 def _item_of(check: responses.ClusterCheck) -> responses.ReportItem:
-    status = _STATUSES.get(check["status"], "warning")  # What is unknown must not pass for ok.
-    return new_item(status, _name_of(check), "", check["summary"], remedy=check["remedy"])
+    return new_item(
+        _status_of(check), _name_of(check), "", check["summary"], remedy=check["remedy"]
+    )
 
 
 def _name_of(check: responses.ClusterCheck) -> str:

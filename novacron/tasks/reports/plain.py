@@ -57,7 +57,8 @@ def add_notes(report: responses.TaskReport, result: Mapping[str, Any]) -> None:
     """Add the members of ``TaskNotes`` to *report*."""
     # The warning of a task that has failed in part repeats its failures.
     if (warning := result.get("warning")) and not report["failures"]:
-        report["warnings"].append(warning)
+        # That of a migration has the label that clients put before each warning.
+        report["warnings"].append(warning.removeprefix("warning: "))
     report["warnings"] += [f"before it can start: {one}" for one in result.get("before_start", ())]
     report["remarks"] += remark("Not carried over", result.get("not_carried_over"))
     report["remarks"] += remark("Detached disks", result.get("removed_disks"))

@@ -66,7 +66,8 @@ def report_restore_all(result: responses.RestoreAllResult) -> responses.TaskRepo
         *remark("Left out", result.get("left_out")),
         *remark("Networks", result.get("networks")),
         *remark("Backup schedules", result.get("schedules")),
-        *remark("Notes", result.get("notes")),
+        # The warning has the same notes as one text.
+        *remark("Notes", None if result.get("warning") else result.get("notes")),
     ]
     return new_report(_summary(items, is_dry_run=is_dry_run), items, remarks=remarks)
 
