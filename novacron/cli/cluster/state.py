@@ -129,7 +129,7 @@ def _format_cluster(args: argparse.Namespace, cluster: responses.ClusterView) ->
     if cluster.get("next"):
         lines.append(f"Next: {cell(cluster['next'])}")
     rows = [
-        [one["name"], "leader" if one["leads"] else one["role"], one["state"], one.get("version")]
+        [one["name"], _role_of(one), one["state"], one.get("version")]
         for one in cluster.get("voters", ())
     ]
     if rows:
@@ -138,6 +138,11 @@ def _format_cluster(args: argparse.Namespace, cluster: responses.ClusterView) ->
         lines += ["", "Nodes that cannot vote:"]
         lines += [f"  {cell(one['name'])}: {cell(one['cannot_vote'])}" for one in others]
     return "\n".join(lines)
+
+
+def _role_of(member: responses.VoterView) -> str:
+    # The API's released word for a learner is "copy", which the manual uses for sites.
+    return "leader" if member["leads"] else "learner" if member["role"] == "copy" else "voter"
 
 
 def _format_waits(vms: list[responses.VmSummary]) -> str:
