@@ -49,6 +49,16 @@ def rules(repository: Path) -> list[dict[str, Any]]:
     return [rule for group in document["groups"] for rule in group["rules"]]
 
 
+def test_the_manual_names_every_alert_with_its_runbook(repository: Path) -> None:
+    page = (repository / "docs/reference/alerts.md").read_text()
+    rendered = runpy.run_path(str(repository / "tools/generate/alerts.py"))["rendered"]
+    assert page == rendered(), "run make docs"
+    assert "{{" not in page
+    for rule in rules(repository):
+        [row] = [line for line in page.splitlines() if line.startswith(f"| `{rule['alert']}` |")]
+        assert f"(..{rule['annotations']['runbook'].removeprefix('docs')})" in row
+
+
 def test_each_alert_rule_is_on_metrics_that_exist(
     generator: dict[str, Any], repository: Path
 ) -> None:
