@@ -208,3 +208,10 @@ def test_the_dry_run_of_a_cancellation_cancels_no_migration(command: Run, rest: 
     rest.by_path[f"{API}/tasks?state=active"] = (200, {"tasks": [task]})
     said = "would cancel the migration; web would stay here\ndry run: nothing was changed\n"
     assert command("vm", "migrate", "web", "--cancel", "--dry-run") == (0, said, "")
+
+
+def test_a_folder_does_not_hide_the_iso_of_its_name(command, rest, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "setup").mkdir()
+    command("vm", "cdrom", "insert", "web", "setup", "--dry-run", "--json")
+    assert [body["iso"] for _, body in rest.posted] == ["setup"]

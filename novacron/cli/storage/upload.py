@@ -119,6 +119,12 @@ def upload_image(runner: TaskRunner, query: Mapping[str, object], text: str) -> 
     )
 
 
+def is_local_file(text: str) -> bool:
+    """Return whether *text* names a file or device. A folder does not hide an image of its name."""
+    path = Path(text).expanduser()
+    return path.exists() and not path.is_dir()
+
+
 def resolve_image(
     runner: TaskRunner, text: str, kind: str, pool: str | None = None, vm_name: str = ""
 ) -> str:
@@ -131,7 +137,11 @@ def resolve_image(
     from novacron.vm.storage.images.names import KNOWN_SUFFIXES, name_from_source
 
     path = Path(text).expanduser()
-    if not path.exists() and re.fullmatch(REFERENCE, text) and not KNOWN_SUFFIXES.search(text):
+    if (
+        not is_local_file(text)
+        and re.fullmatch(REFERENCE, text)
+        and not KNOWN_SUFFIXES.search(text)
+    ):
         return text
     file, _ = open_file(text, "use")
     with file:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import argparse
-import os
 
 from novacron.cli.calls import quote_segment
 from novacron.cli.command import Command, Group
 from novacron.cli.options import DRY_RUN, TASK, argument, defaults, option
 from novacron.cli.output.tables import cell
-from novacron.cli.storage.upload import resolve_image
+from novacron.cli.storage.upload import is_local_file, resolve_image
 from novacron.cli.task_progress import TaskRunner
 from novacron.cli.vm.arguments import VM, fetch_vm
 from novacron.parsing.project_names import DEFAULT_PROJECT, relative_name
@@ -20,7 +19,7 @@ def change_iso(args: argparse.Namespace) -> int:
     state = "is empty" if args.iso is None else f"holds {args.iso}"
     with TaskRunner(args) as runner:
         pool, name = None, args.name
-        if args.iso and os.path.exists(os.path.expanduser(args.iso)):
+        if args.iso and is_local_file(args.iso):
             vm = fetch_vm(runner.client, args.name)
             pool = next((disk["pool"] for disk in vm["disks"] if disk["kind"] != "cdrom"), None)
             # An id does not say which project the file belongs in.
