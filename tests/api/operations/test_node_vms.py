@@ -77,7 +77,7 @@ async def test_a_migration_does_not_repeat_the_fail_over_metric(new_data_directo
     async with cluster_of("ab", new_data_directory, tmp_path) as (a, b):
         db = await create(a.parts, "db", pool="team", start=False)
         await a.parts.inventory.update(db.id, taken=Taken(node="c", node_name="c", at=1.0))
-        assert exported_by(a) == {("db", "c"): 1.0}
+        assert exported_by(a) == {("db",): 1.0}
         await do(a.parts, a.parts.migration.migrate, MigrateVm(vm="db", to="b"))
         assert exported_by(b) == {}
         assert (await b.parts.vms.view(id_of(b.parts, "db")))["taken_from"] == "c"
