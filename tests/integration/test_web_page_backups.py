@@ -32,7 +32,8 @@ def test_backups_need_no_terminal(node, browser, tmp_path):
     browser.click("db")
     browser.click("Edit")
     submit(browser, "Save", {"Tags": "Prod, eu", "Description": "<img src=x>"})
-    browser.wait_for_text("Description <img src=x> Tags eu, prod")
+    browser.wait_for_text("Tags eu, prod")
+    browser.wait_for_text("Description <img src=x> Created")
     browser.click("Edit")
     assert browser.wait("document.querySelector('[name=description]').value") == "<img src=x>"
     submit(browser, "Save", {"Tags": "prod", "Description": " "})

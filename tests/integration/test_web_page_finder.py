@@ -171,7 +171,7 @@ def test_a_vms_page_begins_with_state_promises_and_graphs_and_has_its_history(
     page.click("History", ".tabs")
     [task] = node.ask("cluster/tasks?subject=db&kind=vm.create")["elsewhere"]
     page.wait_for_text(task["title"], "tbody")
-    assert task["started_by"] in page.text("tbody")
+    page.wait_for_text(task["started_by"], "tbody")
     assert "till" not in page.text("tbody")
     look_wide(page, "vm-history")
 

@@ -101,6 +101,11 @@ def go(browser: Browser, route: str) -> None:
     browser.evaluate(f"location.hash = {route!r}")
 
 
+def wait_until_listed_as_up(browser: Browser, name: str) -> None:
+    """In the table of hosts, which has a host's address below its name."""
+    browser.wait(rf"{ROWS}.some((row) => /^{name}\s+127\.0\.0\.1:\d+\s+up\s/.test(row))")
+
+
 def choose(browser: Browser, select: str, value: str) -> None:
     browser.wait(f"""{{
         const select = document.querySelector({select!r});
@@ -336,7 +341,7 @@ def test_a_host_is_maintained_lost_and_removed_and_the_rest_shut_down(
 ) -> None:
     a, b, c = cluster
     visit(page, "Hosts")
-    page.wait_for_text("node-c up")
+    wait_until_listed_as_up(page, "node-c")
     look(page, "hosts")
     page.click("Rebalance")
     submit(page, "Check", {"Spread": True})
@@ -443,7 +448,7 @@ def test_a_host_joins_with_the_command_and_token_that_the_page_shows(
         assert (sudo, program, source) == ("sudo", "novacron", "-")
         joiner.run(*words, str(tmp_path / "token"))
         joiner.start()
-        browser.wait_for_text("node-d up", "tbody")
+        wait_until_listed_as_up(browser, "node-d")
         browser.click("node-d")
         set_and_remove_addresses(browser)
 
