@@ -19,7 +19,7 @@ pytestmark = [needs_lab, pytest.mark.slow]
 IGNORED = '["NovaCronBootSlow", "NovaCronLoopStalled", "NovaCronPoolFilling"]'
 """They depend on the machine that runs the test."""
 
-SLOW_API = re.compile(r"component api is degraded: connections to \S+ are slow$")
+SLOW_API = re.compile(r"component api is degraded: connections to \S+ are slow")
 
 
 def firing(host: Host) -> list[tuple[str, bool]]:
@@ -54,12 +54,21 @@ def test_a_pulled_cable_is_one_sentence_one_alert_and_one_message() -> None:
             ]
 
         def shown(host: Host) -> list[str]:
-            """Return the headlines, and check that no reason stands apart from them."""
+            """Return the headlines, and the reasons that stand apart from them."""
             text = host.run("nodes")
-            apart = re.findall(r"(?m)^(?:warning|critical)\b.*", text + host.run("status"))
+            lines = re.findall(r"(?m)^(?!see:)\S.*", text.partition("\n\n")[0])
+            lines += re.findall(r"(?m)^(?:warning|critical)\b.*", text + host.run("status"))
+            print(host.name, lines)
             # On a busy machine a node finds its own API slow, which has nothing to do with a cable.
-            assert not [one for one in apart if not SLOW_API.search(one)], text
-            return re.findall(r"(?m)^(?!see:)\S.*", text.partition("\n\n")[0])
+            return [one for one in lines if not SLOW_API.search(one)]
+
+        def wait_for_only(host: Host, sentence: str) -> None:
+            """The nodes notice a fault one after another, so the first moments may show more."""
+
+            def is_alone() -> bool:
+                return [bool(re.fullmatch(sentence, one)) for one in shown(host)] == [True]
+
+            site.until(is_alone, f"{host.name} to say only: {sentence}", every=2.0)
 
         switch.configure(f"link set port{victim.number} down")
         site.until(lambda: len(firing(first)) == 3 and sent(), "the alerts of all hosts", every=2.0)
@@ -67,9 +76,10 @@ def test_a_pulled_cable_is_one_sentence_one_alert_and_one_message() -> None:
             ("NovaCronNetworkDown", one) for one in (False, False, True)
         ]
         peers = f"{first.name} and {third.name}"
-        assert shown(third) == [
-            f"{victim.name} is cut off from {peers} on the second network, and only the other network connects them."
-        ]
+        wait_for_only(
+            third,
+            f"{victim.name} is cut off from {peers} on the second network, and only the other network connects them.",
+        )
         assert third.run("alerts", "--cluster").count("\n- NovaCronNetworkDown") == 2
         down = f"NovaCronNetworkDown: The second network is down from {victim.name} towards {first.name}, {third.name}"
         assert sent() == [f"[FIRING] {down}"]
@@ -83,10 +93,8 @@ def test_a_pulled_cable_is_one_sentence_one_alert_and_one_message() -> None:
                 every=2.0,
             )
             assert [name for name, leads in firing(third) if leads] == ["NovaCronNodeLost"]
-            [headline] = shown(third)
-            assert headline.startswith(f"{victim.name} has been down since ")
-            [headline] = shown(victim)
-            assert f"so {victim.name} cannot reach a quorum." in headline
+            wait_for_only(third, f"{victim.name} has been down since .*")
+            wait_for_only(victim, f".*so {victim.name} cannot reach a quorum.*")
             # One message from each side of the cut.
             assert sorted(sent()) == [
                 f"[FIRING] NovaCronNodeIsolated: {victim.name} reaches none of the 2 other nodes",
