@@ -14,6 +14,7 @@ import signal
 import socket
 import subprocess
 import time
+from collections import deque
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -69,6 +70,8 @@ class Browser:
         self._session: dict[str, str] = {}
         self.faults: list[str] = []
         """Uncaught exceptions and security policy violations."""
+        self._lost_requests: deque[str] = deque(maxlen=5)
+        """The last that got no response, which may be why a page stays empty."""
         target = self.send_command("Target.createTarget", url="about:blank")
         self._session = self.send_command("Target.attachToTarget", **target, flatten=True)
         for domain in ("Runtime", "Log", "Page"):
@@ -83,6 +86,8 @@ class Browser:
             event = message.get("params", {})
             if "exceptionDetails" in event or event.get("entry", {}).get("source") == "security":
                 self.faults.append(json.dumps(event))
+            elif "net::ERR_" in (entry := event.get("entry", {})).get("text", ""):
+                self._lost_requests.append(f"{entry.get('url')}: {entry['text']}")
         if "error" in message:
             raise BenchError(f"{method}: {message['error']}")
         return message["result"]
@@ -111,7 +116,8 @@ class Browser:
                 if found := self.evaluate(script):
                     return found
             time.sleep(0.1)
-        raise BenchError(f"page condition not met: {script}\n{self.faults}\n{self.text()}")
+        troubles = [*self.faults, *self._lost_requests]
+        raise BenchError(f"page condition not met: {script}\n{troubles}\n{self.text()}")
 
     def open(self, url: str) -> None:
         self.send_command("Page.navigate", url=url)

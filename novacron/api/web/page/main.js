@@ -164,6 +164,7 @@ const readWithRetry = (work) => retryWhileUnavailable(work, (error) => showFailu
 // The token behind an open session may have been revoked.
 const whoami = () => get("/whoami").catch((error) => (error.status === 401 ? null : Promise.reject(error)));
 
+document.querySelector("#not-started").remove();
 Object.assign(connection, { logInAgain, sendWithConsent });
 keepTablesFitted();
 try {
