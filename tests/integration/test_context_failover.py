@@ -99,7 +99,7 @@ def test_logins_consoles_and_events_outlast_the_node_of_their_context(
         novacron("node cordon c")
         assert c.ask("node/capacity")["cordoned"]
         novacron("vm stop web --force")
-        events.until(b"vm.stop")
+        events.until(b"Stopping web")
 
         first, second = (run_here("vm", "list", "--context=bob") for _ in range(2))
         assert (first.status, second.status, second.err) == (0, 0, "")

@@ -19,6 +19,23 @@ _UNTAGGED = "if found is None:"
 _SPARING = (
     'if found is None or os.readlink(f"/proc/{pid}/ns/pid") != os.readlink("/proc/self/ns/pid"):'
 )
+_SYSTEM_CALLS = """
+import os as _os, signal as _signal
+
+def _system_call(*arguments):
+    import ctypes
+
+    result = ctypes.CDLL(None, use_errno=True).syscall(*arguments)
+    if result < 0:
+        raise OSError(ctypes.get_errno(), _os.strerror(ctypes.get_errno()))
+    return result
+
+vars(_os).setdefault("MFD_CLOEXEC", 1)
+vars(_os).setdefault("memfd_create", lambda name, flags=1: _system_call(319, name.encode(), flags))
+vars(_os).setdefault("pidfd_open", lambda pid: _system_call(434, pid, 0))
+vars(_signal).setdefault("pidfd_send_signal", lambda fd, sig: _system_call(424, fd, int(sig), None, 0))
+"""
+"""Portable builds of Python lack these functions, on which the releases up to 0.2.0 rely."""
 
 
 def require_commit(commit: str) -> None:
@@ -33,6 +50,8 @@ def runnable_release(commit: str) -> Path:
     def build(directory: Path) -> None:
         run("sh", "-c", 'git archive "$0" | tar -x -C "$1"', commit, directory, cwd=CHECKOUT)
         spare_other_tests(directory)
+        with (directory / "novacron/__init__.py").open("a") as package:
+            package.write(_SYSTEM_CALLS)
         if _git_succeeds("diff", "--quiet", commit, "--", *_EXTENSION_SOURCES):
             # The extension takes most of a build.
             extension = "novacron/_native/_nc.abi3.so"
@@ -43,7 +62,9 @@ def runnable_release(commit: str) -> Path:
             run(sys.executable, "setup.py", "-q", "build_ext", "--inplace", cwd=directory)
         run(sys.executable, "-m", "compileall", "-q", "novacron", cwd=directory)
 
-    return cached(f"runnable-{commit[:8]}", f"{commit} {sys.version} {_SPARING}", build)
+    return cached(
+        f"runnable-{commit[:8]}", f"{commit} {sys.version} {_SPARING} {_SYSTEM_CALLS}", build
+    )
 
 
 def spare_other_tests(release: Path) -> None:

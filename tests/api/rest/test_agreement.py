@@ -174,6 +174,9 @@ async def call(
     # A schema cannot say that a selection of copies needs one of its optional fields.
     if answer.status_code == 422 and "nothing is selected" in answer.text:
         return
+    # Nor that saved files need one of three origins.
+    if answer.status_code == 422 and "or vm and snapshot, or site_copy" in answer.text:
+        return
     if answer.status_code == 503 and "keeps no log file" in answer.text:
         return
     if answer.status_code == 409 and row.name == "vm.import.read":  # web was never imported.

@@ -56,7 +56,12 @@ LINES = {
     "vm create": [
         "{who} --no-start --memory 64M --disk 1M --kernel ./kernel --initrd ./disk.raw",
         "{who}-iso --dry-run --memory 64M --iso ./disk.raw --ssh-key ./key.pub --user-data ./user-data",
+        "{who}-dc --dry-run --os windows --image nothing --password-file ./admin.token",
     ],
+    "vm clone": ["nothing other", "nothing other --password-file ./admin.token"],
+    "vm start": ["nothing", "--tag nothing"],
+    "vm stop": ["nothing", "--tag nothing"],
+    "vm restart": ["nothing", "--tag nothing"],
     "apply": ["./site.yaml --dry-run"],
     "vm export": ["{who} ./{who}.tar"],
     "vm import": ["./{who}.tar --name {who}-again", "./100.conf --disk sata0=./disk.raw"],
@@ -72,6 +77,7 @@ LINES = {
     "vm rebuild": [
         "nothing --yes --user-data ./user-data --ssh-key ./key.pub",
         "nothing --yes --kernel ./kernel --initrd ./disk.raw",
+        "nothing --yes --password-file ./admin.token",
     ],
     "vm firmware": ["nothing --uefi"],
     "vm disk limit": ["nothing data --iops 5"],
@@ -106,12 +112,18 @@ LINES = {
         " --password-file ./admin.token --server-ca-file ./ca.pem"
     ],
     "backup restore": ["nothing"],
+    "backup files": ["nothing", "nothing /etc/hosts --output ./{who}.hosts"],
     "backup give": ["nothing --to-project nothing"],
     "trash purge": ["nothing", "--all"],
     "image import": ["./disk.raw --name {who} --sha256 ./SHA256SUMS"],
+    "image create": ["nothing --from-vm nothing"],
     "context add": ["{who} {rest} --token-file ./admin.token --ca-file ./ca.pem"],
     "provider set": ["{rest} --client-id x --public --provider-ca ./ca.pem"],
     "provider edit": ["--provider-ca ./ca.pem"],
+    "directory set": [
+        "no/host --bind-user x --password-file ./admin.token --directory-ca ./ca.pem"
+    ],
+    "directory edit": ["--password-file ./admin.token --directory-ca ./ca.pem"],
     "cluster test": ["--vm nothing --report ./{who}.report"],
     "group map": ["nothing --role viewer"],
     "support bundle": ["--output ./{who}.tar.gz"],

@@ -42,6 +42,7 @@ SHOWN_ELSEWHERE = {
     "nic_count",
     "networks",
     "addresses",
+    "mac_addresses",
     "nodes",
     "gateway_node",
 }

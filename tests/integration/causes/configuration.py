@@ -3,8 +3,16 @@
 from __future__ import annotations
 
 import os
+import sys
 
 from tests.integration.failing_node import NOBODY, Cause, Scene
+
+# Python's own parser names the comma from 3.13 on.
+_TRAILING_COMMA = (
+    "JSON allows no trailing comma"
+    if sys.version_info >= (3, 13)
+    else "expected a key in double quotes; check for a trailing comma"
+)
 
 
 def bad_yaml(scene: Scene) -> None:
@@ -145,7 +153,7 @@ CAUSES = (
             (
                 "JSON with a comma too many",
                 bad_json,
-                "node.json:1: JSON: expected a key in double quotes; check for a trailing comma",
+                f"node.json:1: JSON: {_TRAILING_COMMA}",
                 "",
             ),
             (
