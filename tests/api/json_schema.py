@@ -54,6 +54,8 @@ def faults(document: dict[str, Any], schema: Any, value: Any, where: str = "") -
             yield from faults(document, resolved(document, schema), value, where)
         elif keyword == "anyOf":
             fits = any(not any(faults(document, one, value)) for one in given)
+        elif keyword == "not":
+            fits = any(faults(document, given, value))
         elif keyword == "type":
             kinds = [given] if isinstance(given, str) else given
             fits = any(type(value) in _TYPES[kind] for kind in kinds)

@@ -61,6 +61,7 @@ ARGUMENTS = {
     "source edit": "x --generate-key",
     "provider edit": "--label x",
     "directory edit": "--label x",
+    "vm exec": "x -- true",
     "vm start": "x",
     "vm stop": "x",
     "vm restart": "x",

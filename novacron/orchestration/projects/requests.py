@@ -23,7 +23,15 @@ def _check_max_cpu_shares(limit: int) -> int:
     return limit
 
 
-MaxCpuShares = Annotated[int, Field(ge=0, le=MAX_CPU_SHARES), AfterValidator(_check_max_cpu_shares)]
+MaxCpuShares = Annotated[
+    int,
+    Field(
+        ge=0,
+        le=MAX_CPU_SHARES,
+        json_schema_extra={"not": {"minimum": 1, "maximum": DEFAULT_CPU_SHARES - 1}},
+    ),
+    AfterValidator(_check_max_cpu_shares),
+]
 
 
 class OfProject(Request):

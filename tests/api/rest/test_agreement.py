@@ -76,13 +76,18 @@ def values(schema: dict[str, Any]) -> st.SearchStrategy[Any]:
     if kind == "integer":
         least = schema.get("minimum", schema.get("exclusiveMinimum", -1) + 1)
         most = schema.get("maximum", schema.get("exclusiveMaximum", 2**63) - 1)
-        return st.integers(least, most)
+        gap = schema.get("not", {"minimum": 1, "maximum": 0})
+        return st.integers(least, most).filter(
+            lambda one: not gap["minimum"] <= one <= gap["maximum"]
+        )
     if kind == "number":
         return st.floats(
             schema.get("minimum", schema.get("exclusiveMinimum")),
             schema.get("maximum", schema.get("exclusiveMaximum")),
             exclude_min="exclusiveMinimum" in schema,
             exclude_max="exclusiveMaximum" in schema,
+            allow_nan=False,  # JSON has no such numbers.
+            allow_infinity=False,
         )
     if schema.get("format") == "vlans":
         return st.sampled_from(["", "none", "all", "1", "10,20-29", "4094"])
