@@ -157,6 +157,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         return await trials.run(name, f"alert receiver {name}", self._access.own)
 
     async def _serve_active_alerts(self, node: str, body: JsonObject) -> JsonObject:
+        self._refuse_while_starting()
         # The node that asks must not rely on one that evaluates no rules.
         if self._alerting is None or self._server is None:
             return {}
@@ -167,9 +168,12 @@ class Monitoring(ReloadableComponent, ObservableComponent):
 
         return {} if self._peers is None else await ask_peers(self._peers)
 
-    async def _prepare_trial(self) -> None:
+    def _refuse_while_starting(self) -> None:
         if self._node.state is NodeState.STARTING:
             raise PeerStartingError(f"{self._identity.node_name} is starting")
+
+    async def _prepare_trial(self) -> None:
+        self._refuse_while_starting()
         await self._load_trials()
 
     async def _load_trials(self) -> SettingTrials | None:

@@ -12,6 +12,7 @@ import trio
 from novacron.api.component import FORWARDED_CALLS, TOKEN_CALLS
 from novacron.boot.report import BootReport
 from novacron.component import ComponentState, Criticality, HealthDepth, HealthState, NodeState
+from novacron.monitoring.alerts.notifiers import READ_ACTIVE
 from novacron.monitoring.alerts.trials import TRY_RECEIVER
 from novacron.node.composition import component_classes
 from novacron.orchestration import component, feature
@@ -439,6 +440,7 @@ async def test_every_peer_call_is_answered_at_ready(root, peer_handlers, only_on
         assert peer_handlers.keys() == declared | {
             *FORWARDED_CALLS,
             *TOKEN_CALLS,
+            READ_ACTIVE.method,
             TRY_RECEIVER.method,
         }
         assert peer_handlers.keys() <= RULES.keys()
