@@ -23,7 +23,7 @@ from tests.vm.test_image_defaults import DEFAULTS
 
 THIN_CLONES = ("directory", "rbd")
 """The drivers whose clone of an image in the same pool initially takes no space."""
-WITH_SCRATCH = ("directory", "lvm")
+WITH_SCRATCH = ("directory", "lvm", "fenced")  # The last is the simulation's directory.
 CASES = []
 
 

@@ -69,7 +69,7 @@ def test_builds_at_once_make_one_guest(folder: Path) -> None:
 
 def test_modprobe_loads_first_what_others_need() -> None:
     needs = {"net": ["virtio", "ring"], "virtio": ["ring"], "ring": []}
-    assert module._render_modules_dep(needs).splitlines() == [
+    assert module.render_modules_dep(needs).splitlines() == [
         "ring.ko:",
         "virtio.ko: ring.ko",
         "net.ko: virtio.ko ring.ko",
@@ -101,7 +101,7 @@ def test_the_guest_gets_the_modules_that_are_not_built_in_and_their_dependencies
     tmp_path: Path, top: str, suffix: str
 ) -> None:
     modules = {"virtio_net": "net-failover", "net-failover": "failover", "failover": "", "xfs": ""}
-    assert module._module_dependencies(kernel_package(tmp_path, top, suffix, modules)) == {
+    assert module.module_dependencies(kernel_package(tmp_path, top, suffix, modules)) == {
         "virtio_net": ["net_failover"],
         "net_failover": ["failover"],
         "failover": [],
@@ -111,7 +111,7 @@ def test_the_guest_gets_the_modules_that_are_not_built_in_and_their_dependencies
 def test_a_driver_that_the_kernel_lacks_is_named(tmp_path: Path) -> None:
     packages = kernel_package(tmp_path, "lib", ".ko", {"virtio_net": "dimlib"})
     with pytest.raises(module.GuestError, match="dimlib"):
-        module._module_dependencies(packages)
+        module.module_dependencies(packages)
 
 
 def test_a_machine_without_apt_is_told_what_the_guest_is_made_of(

@@ -32,7 +32,7 @@ def _system_call(*arguments):
 
 vars(_os).setdefault("MFD_CLOEXEC", 1)
 vars(_os).setdefault("memfd_create", lambda name, flags=1: _system_call(319, name.encode(), flags))
-vars(_os).setdefault("pidfd_open", lambda pid: _system_call(434, pid, 0))
+vars(_os).setdefault("pidfd_open", lambda pid, flags=0: _system_call(434, pid, flags))
 vars(_signal).setdefault("pidfd_send_signal", lambda fd, sig: _system_call(424, fd, int(sig), None, 0))
 """
 """Portable builds of Python lack these functions, on which the releases up to 0.2.0 rely."""

@@ -161,7 +161,14 @@ async def test_isos_change_from_any_pool_or_node_and_follow_the_vm(hosts, tmp_pa
         await bring_isos(a, tmp_path, "bx", "other")
         await bring_isos(b, tmp_path, "cd")
         wanted = CreateVm(
-            name="web", memory_bytes=64 * MIB, iso="a", extra_isos=("d",), vmgenid=False
+            name="web",
+            memory_bytes=64 * MIB,
+            iso="a",
+            extra_isos=("d",),
+            vmgenid=False,
+            cpu_model="Westmere",
+            disk_cache="cached",
+            nic_ring=256,
         )
         task = (await a.vm_creation.create(wanted, "test", ANN, here=True))["task"]
         await a.tasks.wait_ended(task["id"])

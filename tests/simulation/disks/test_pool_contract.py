@@ -15,7 +15,10 @@ from tests.simulation.disks.layers import BLOCK_BYTES, BlockError
 from tests.vm.disk_files import imported, raw_disk, ready_pools
 from tests.vm.storage.volume_owner import VM, Owner
 
-REAL_QCOW2 = {"a_staged_qcow2_file_is_published_as_a_disk"}
+REAL_QCOW2 = {
+    "a_staged_qcow2_file_is_published_as_a_disk",
+    "a_flattened_disk_becomes_an_independent_image_that_keeps_its_trailer",
+}
 CASES = [case for case in check_pool_driver.CASES if case.__name__ not in REAL_QCOW2]
 
 
