@@ -36,6 +36,11 @@ vars(_os).setdefault("pidfd_open", lambda pid, flags=0: _system_call(434, pid, f
 vars(_signal).setdefault("pidfd_send_signal", lambda fd, sig: _system_call(424, fd, int(sig), None, 0))
 """
 """Portable builds of Python lack these functions, on which the releases up to 0.2.0 rely."""
+_ANNOTATIONS = (
+    'own.get("__annotations__", {})',
+    'own.get("__annotate_func__", lambda _: own.get("__annotations__", {}))(1)',
+)
+"""From Python 3.14 on, a class body holds a function in place of its annotations."""
 
 
 def require_commit(commit: str) -> None:
@@ -52,6 +57,8 @@ def runnable_release(commit: str) -> Path:
         spare_other_tests(directory)
         with (directory / "novacron/__init__.py").open("a") as package:
             package.write(_SYSTEM_CALLS)
+        for record in directory.glob("novacron/record.py"):
+            record.write_text(record.read_text().replace(*_ANNOTATIONS))
         if _git_succeeds("diff", "--quiet", commit, "--", *_EXTENSION_SOURCES):
             # The extension takes most of a build.
             extension = "novacron/_native/_nc.abi3.so"
@@ -63,7 +70,9 @@ def runnable_release(commit: str) -> Path:
         run(sys.executable, "-m", "compileall", "-q", "novacron", cwd=directory)
 
     return cached(
-        f"runnable-{commit[:8]}", f"{commit} {sys.version} {_SPARING} {_SYSTEM_CALLS}", build
+        f"runnable-{commit[:8]}",
+        f"{commit} {sys.version} {_SPARING} {_SYSTEM_CALLS} {_ANNOTATIONS}",
+        build,
     )
 
 
