@@ -104,6 +104,8 @@ class Settlement:
         move: Move,
         result: responses.MigrationResult,
         lacks: Sequence[Lack] | None = None,
+        *,
+        with_plan: bool = True,
     ) -> None:
         """Remove the source's copy of a migrated VM; the record goes even if a pool is missing."""
         with trio.CancelScope(shield=True):
@@ -113,8 +115,10 @@ class Settlement:
                 guest.migrated_to = move.node_name
             await self._power.stop(vm, force=True, timeout_seconds=0)
             if move.site:
-                result["plan"] = await self._routes.of_site(move).plan(vm, lacks)
-                if notes := [*filter(None, [result.get("warning")]), *as_notes(result["plan"])]:
+                plan = await self._routes.of_site(move).plan(vm, lacks)
+                if with_plan:
+                    result["plan"] = plan
+                if notes := [*filter(None, [result.get("warning")]), *as_notes(plan)]:
                     result["warning"] = "; ".join(notes)
                 # The site's record keeps it from starting, and has it moved to the trash.
                 await self._routes.of_site(move).record_departure(vm.id, move)
@@ -209,7 +213,8 @@ class Settlement:
                 "name": vm.name,
                 "node": move.node_name,
             }
-            await self.remove_copy(task, vm, move, result)
+            # A settlement's result has no plan: its warning names the same losses.
+            await self.remove_copy(task, vm, move, result, with_plan=False)
             return
         # If the lease lapses now, the rollback resumes the VM once it is back.
         await task.record_undo(Stay(id=vm.id, move=move, stopped=arguments.stopped))

@@ -64,12 +64,12 @@ class Holds:
     def _hold(self, step, owner, method, name_of, *, after=False):
         untouched = getattr(owner, method)
 
-        async def held(*arguments):
-            found = await untouched(*arguments) if after else None
+        async def held(*arguments, **options):
+            found = await untouched(*arguments, **options) if after else None
             if (name := name_of(*arguments)).startswith(step):
                 self.reached.add(name)
                 await self.resume[name].wait()
-            return found if after else await untouched(*arguments)
+            return found if after else await untouched(*arguments, **options)
 
         self._monkeypatch.setattr(owner, method, held)
 
