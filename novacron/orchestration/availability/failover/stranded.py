@@ -251,7 +251,7 @@ class StrandedVms:
             if wait.needs_taker:
                 waiting, vm["exposed"] = wait.why, wait.cause
             elif record.obstacle:
-                waiting = f"no other node can run the VM: {record.obstacle}"
+                waiting = f"{self._who_can_run(record)} can run the VM: {record.obstacle}"
             elif outcome.node:
                 waiting = f"the VM is about to fail over to {outcome.node}"
             elif outcome.why:
@@ -268,6 +268,12 @@ class StrandedVms:
             if not record.obstacle and (shown := self._shown_wait(record, wait)):
                 vm["failover_wait"] = shown.to_json()
         return [*listed.values()]
+
+    def _who_can_run(self, record: VmRecord) -> str:
+        """A taker of a replica is named alike, whether it was lost before its first record or after."""
+        is_only_copy = record.replicated and not record.holder
+        may_return = not (record.missing or self._catalog.is_removed(record.node))
+        return f"only {record.node_name}" if is_only_copy and may_return else "no other node"
 
     def _shown_wait(self, record: VmRecord, wait: _Wait) -> Wait | None:
         if wait.why != BEING_TAKEN:
