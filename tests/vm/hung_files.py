@@ -73,13 +73,18 @@ def waited_calls(prefix):
             try:
                 return function(*arguments)
             finally:
-                thread.is_abandonable = False
+                del thread.is_abandonable
 
         return await run_sync(marked, abandon_on_cancel=abandon_on_cancel, **options)
 
+    def is_in_abandonable_call():
+        # A call that began before the block, such as a check of a pool, has only Trio's mark.
+        by_trio = getattr(trio._threads.PARENT_TASK_DATA, "abandon_on_cancel", False)
+        return getattr(thread, "is_abandonable", by_trio)
+
     def recorded(function):
         def call(path, *arguments, **options):
-            if str(path).startswith(str(prefix)) and not getattr(thread, "is_abandonable", False):
+            if str(path).startswith(str(prefix)) and not is_in_abandonable_call():
                 own = [
                     frame.f_code.co_name
                     for frame, _ in traceback.walk_stack(inspect.currentframe())
