@@ -223,17 +223,23 @@ class ClusterStateService:
         if self._state_belongs_in_local_file() and (
             self.voter_list.current is None or presence.exists(self.state_file)
         ):
-            embedded = EmbeddedState(self.state_file, self.directory)
+            await self._open_state_file(has_member=member_config is not None)
+
+    async def _open_state_file(self, *, has_member: bool) -> None:
+        embedded = EmbeddedState(self.state_file, self.directory)
+        try:
             for notice in await embedded.open():
                 logger.warning(notice)
             head = await embedded.head()
-            if head.moved:
-                await embedded.close()
-            else:
-                self.embedded, self.file_epoch = embedded, head.epoch
-                if member_config is not None:
+            if not head.moved:
+                if has_member:
                     # The migration to etcd was interrupted, so etcd's data may be partial.
                     await self.voter.remove_member()
+                self.embedded, self.file_epoch = embedded, head.epoch
+        finally:
+            # Also after a stop or a failure: no one closes a service that has not opened.
+            if self.embedded is not embedded:
+                await embedded.close()
 
     async def run(self) -> None:
         """Run gossip, record replication and the local etcd until cancelled."""

@@ -192,6 +192,31 @@ async def test_records_of_a_former_cluster_are_set_aside(
         assert not directory.voter_list.exists()
 
 
+async def test_a_stop_while_the_state_opens_closes_its_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with state_nodes(tmp_path, 1) as (node,):
+        directory = DataDirectory(tmp_path / "stopped")
+        directory.root.mkdir()
+        service = ClusterStateService(
+            node.id, node.trust.security, node.trust.network, AssSettings(port=0), directory, ""
+        )
+        open_file, opened, stop = EmbeddedState.open, [], trio.CancelScope()
+
+        async def open_then_stop(file: EmbeddedState) -> list[str]:
+            notices = await open_file(file)
+            opened.append(file)
+            stop.cancel()
+            return notices
+
+        monkeypatch.setattr(EmbeddedState, "open", open_then_stop)
+        with stop:
+            await service.open()
+        assert stop.cancelled_caught
+        # SQLite deletes the log when the last connection closes.
+        assert not Path(f"{opened[0].path}-wal").exists()
+
+
 async def test_an_interrupted_start_over_leaves_no_empty_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -125,6 +125,7 @@ class Side:
                     task_status.started()
                     await trio.sleep_forever()
         finally:
+            context.blocks.close()  # As the kernel does for a process that dies.
             for method in list(self.node.network._handlers):
                 self.node.network.remove_handler(method)
             self._gone.set()

@@ -32,3 +32,8 @@ class SiteCopies(Feature["CopyServices"]):
         sites = self._services_of(SitePairing).sites
         neighbours = self._services_of(Nodes).neighbours
         return CopyServices(self.host, self.context, sites, neighbours)
+
+    async def close_pools(self) -> None:
+        """Close the copies again: a round or a task that outlasts the component reopens them."""
+        if self.loaded is not None:
+            await self.loaded.holder.close()
