@@ -47,16 +47,18 @@ class TrialReports:
             "report on the NICs of trials",
             self._reconcile,
             keys=self._ids,
-            watches=[watch_events(host.events, "vm", lambda event: self._if_trial(event.subject))],
+            watches=[
+                watch_events(host.events, "vm", lambda event: self._if_trial(VmId(event.subject)))
+            ],
             workers=4,
         )
 
     def _ids(self) -> Iterator[str]:
         return (vm.id for vm in self._inventory.vms.values() if _isolated_nics(vm))
 
-    def _if_trial(self, id: str) -> list[str]:
+    def _if_trial(self, id: VmId) -> list[str]:
         """Runs for every event of every VM, so it must not look at the others."""
-        vm = self._inventory.vms.get(VmId(id))
+        vm = self._inventory.vms.get(id)
         return [id] if vm is not None and _isolated_nics(vm) else []
 
     async def _reconcile(self, id: VmId) -> float | None:
