@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 import secrets
+from contextlib import AsyncExitStack
 from typing import Final
 
 import trio
 
 from novacron.cluster.state import succession
-from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import next_epoch
 from novacron.cluster.state.errors import StateError, VoterRefusedError
 from novacron.cluster.state.etcd.engine import init_state
@@ -121,14 +121,14 @@ async def _reset_embedded_state(
     embedded = service.embedded
     # An interruption must not leave an empty file, which the next boot would use as the state.
     with trio.CancelScope(shield=True):
-        if embedded is None:
-            embedded = EmbeddedState(service.state_file, service.directory)
-            await service.quarantine_etcd()
-            await embedded.open()
-        await embedded.reset(epoch, entries)
-        await service.adopt_file(
-            embedded, succession.recovered_list(epoch, "embedded", service.node_id)
-        )
+        async with AsyncExitStack() as opened:
+            if embedded is None:
+                await service.quarantine_etcd()
+                embedded = await opened.enter_async_context(service.opened_state_file())
+            await embedded.reset(epoch, entries)
+            await service.adopt_file(
+                embedded, succession.recovered_list(epoch, "embedded", service.node_id)
+            )
 
 
 async def _reset_external_state(service: ClusterStateService) -> None:

@@ -225,21 +225,27 @@ class ClusterStateService:
         ):
             await self._open_state_file(has_member=member_config is not None)
 
-    async def _open_state_file(self, *, has_member: bool) -> None:
+    @contextlib.asynccontextmanager
+    async def opened_state_file(self) -> AsyncIterator[EmbeddedState]:
+        """Open the state file, and close it again unless it has become this node's state."""
         embedded = EmbeddedState(self.state_file, self.directory)
         try:
             for notice in await embedded.open():
                 logger.warning(notice)
+            yield embedded
+        finally:
+            # Also after a stop or a failure: no one closes a service that has not opened.
+            if self.embedded is not embedded:
+                await embedded.close()
+
+    async def _open_state_file(self, *, has_member: bool) -> None:
+        async with self.opened_state_file() as embedded:
             head = await embedded.head()
             if not head.moved:
                 if has_member:
                     # The migration to etcd was interrupted, so etcd's data may be partial.
                     await self.voter.remove_member()
                 self.embedded, self.file_epoch = embedded, head.epoch
-        finally:
-            # Also after a stop or a failure: no one closes a service that has not opened.
-            if self.embedded is not embedded:
-                await embedded.close()
 
     async def run(self) -> None:
         """Run gossip, record replication and the local etcd until cancelled."""

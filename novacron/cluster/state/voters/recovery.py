@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import next_epoch
 from novacron.cluster.state.errors import StateError, VoterRefusedError
 from novacron.cluster.state.etcd.engine import EtcdEngine, read_member_data, set_epoch
@@ -91,8 +90,7 @@ async def _recover_from_learner(service: ClusterStateService, voter_set: VoterSe
             remedy="add --start-over, which keeps the records that this node has",
         ) from None
     entries = await read_member_data(service.voter.member)
-    embedded = EmbeddedState(service.state_file, service.directory)
-    await embedded.open()
     epoch = next_epoch(max(voter_set.epoch, voter_set.origin))
-    await embedded.reset(epoch, entries)
-    await service.adopt_file(embedded, recovered_list(epoch, "embedded", service.node_id))
+    async with service.opened_state_file() as embedded:
+        await embedded.reset(epoch, entries)
+        await service.adopt_file(embedded, recovered_list(epoch, "embedded", service.node_id))
