@@ -108,6 +108,7 @@ def test_an_administrator_sets_up_a_project_and_its_member_works_in_it(
     site: Site, tmp_path: Path
 ) -> None:
     manage_projects_and_quotas(site)
+    share_a_list_of_one_project(site)
     create_a_vm_by_its_full_name(site, tmp_path)
     manage_users_grants_groups_and_logins(site)
     work_as_member(site, tmp_path)
@@ -163,6 +164,31 @@ def manage_projects_and_quotas(site: Site) -> None:
     browser.evaluate("location.hash = '/machines/blog_web'")
     browser.wait("/^web\\s/.test(document.querySelector('h1').innerText)")
     assert browser.evaluate("document.querySelector('nav .project select').value") == "blog"
+
+
+def share_a_list_of_one_project(site: Site) -> None:
+    browser = site.browser
+    shows = "[location.hash, document.querySelector('nav .project select').value].join(' ')"
+    visit(browser, "VMs")
+    browser.wait(f"{shows} === '#/machines?project=blog blog'")
+    choose_project(browser, "shop")
+    browser.wait_for_text("No VMs yet", "main")
+    assert browser.evaluate(shows) == "#/machines?project=shop shop"
+    browser.evaluate("history.back()")
+    browser.wait_for_text("web stopped", "tbody")
+    assert browser.evaluate(shows) == "#/machines?project=blog blog"
+
+    choose_project(browser, "All projects")
+    browser.wait(f"{shows} === '#/machines '")
+    browser.open("about:blank")
+    browser.open(f"{site.url}#/machines?project=shop")
+    browser.wait_for_text("No VMs yet", "main")
+    assert browser.evaluate(shows) == "#/machines?project=shop shop"
+
+    browser.evaluate("location.hash = '/machines?project=lab'")
+    browser.wait_for_text("Project lab does not exist, or you have no role in it.", "#notices")
+    assert browser.evaluate(shows) == "#/machines?project=shop shop"
+    browser.evaluate("document.querySelector('#notices').replaceChildren()")
 
 
 def create_a_vm_by_its_full_name(site: Site, tmp_path: Path) -> None:

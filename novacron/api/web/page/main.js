@@ -4,16 +4,17 @@
 // `{title, load(), render(loaded)}`, and optionally `every`, its poll interval in milliseconds,
 // and `pace(loaded)`, the least time between two loads that events cause.
 
-import { route } from "./parts/address.js";
+import { parameter, route } from "./parts/address.js";
 import { connection, get, getOptional, isTemporary, loadPlannedRoutes, openSocket, sleep, user } from "./parts/api.js";
 import { sendWithConsent } from "./parts/consent.js";
 import { h, redraw, refresh, update } from "./parts/dom.js";
 import { handleFinderKey } from "./parts/finder.js";
 import { dateTime } from "./parts/format.js";
 import { findSection, missingRole, showNavigation } from "./parts/navigation.js";
-import { enterView, reloadAccess, startAs } from "./parts/projects.js";
+import { openNotification } from "./parts/notices.js";
+import { chosenProject, enterView, followProjectOfAddress, reloadAccess, startAs } from "./parts/projects.js";
 import { keepTablesFitted } from "./parts/table-fit.js";
-import { empty, errorBanner, heading } from "./parts/widgets.js";
+import { empty, errorBanner, heading, warning } from "./parts/widgets.js";
 import { finishProviderLogin, logIn, logInAgain } from "./views/login.js";
 
 // Views also poll, because not every change emits an event.
@@ -81,11 +82,19 @@ async function recoverFromImportError(shown, title, cause) {
   else show(cause);
 }
 
+function followProject() {
+  const unknown = current.listsProject && followProjectOfAddress();
+  if (!unknown) return;
+  const instead = chosenProject() ? `project ${chosenProject()}` : "all projects";
+  openNotification("Open project")("failed", warning(`Project ${unknown} does not exist, or you have no role in it. This page shows ${instead}.`));
+}
+
 async function showCurrentView({ keepFocus } = {}) {
   const [name, ...rest] = route().slice(2).split("/");
   const section = findSection(name, rest[0]);
-  const shown = (current = { section, route: route() });
+  const shown = (current = { section, route: route(), listsProject: section.inProject && !rest[0] });
   const projectBefore = user.project;
+  followProject();
   enterView(Boolean(section.inProject));
   // The buttons of the former view would act in the new project.
   if (user.project !== projectBefore) main.replaceChildren();
@@ -132,7 +141,9 @@ async function showCurrentView({ keepFocus } = {}) {
 
 /** A view stays, with its selection and the focus, if only its parameters change. */
 function followAddress() {
-  if (route() !== current.route) return showCurrentView();
+  const named = current.listsProject && parameter("project");
+  if (route() !== current.route || (named && named !== chosenProject())) return showCurrentView();
+  followProject();
   redraw();
   refresh();
 }

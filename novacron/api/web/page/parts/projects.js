@@ -1,5 +1,6 @@
 // The chosen project, the user's role in it, what it allows, and names within it.
 
+import { parameter, setParameters } from "./address.js";
 import { get, reloadPage, user } from "./api.js";
 
 export const DEFAULT_PROJECT = "default";
@@ -50,7 +51,19 @@ export function enterView(isInProject) {
 export function chooseProject(name, hash = location.hash) {
   localStorage.project = chosen = name;
   if (hash !== location.hash) history.pushState(null, "", hash);
+  setParameters({ project: "" });
   dispatchEvent(new Event("projectchange"));
+}
+
+/**
+ * Choose the project that a list's address names, and name the chosen one there, so that a link shows everyone the same list.
+ * Return the named project if the user cannot choose it.
+ */
+export function followProjectOfAddress() {
+  const named = parameter("project");
+  if (projectNames().includes(named)) localStorage.project = chosen = named;
+  if (named !== chosen) setParameters({ project: chosen });
+  return named === chosen ? "" : named;
 }
 
 /** Take over a response of /whoami, in which only a person has `cluster_role`. */
@@ -73,7 +86,7 @@ export async function startAs(identity) {
   setIdentity(identity);
   const loading = loadProjects().catch(() => {});
   // The overview must not wait for them: it matters most when the cluster state is slow.
-  if (isMember() || chosen) await loading;
+  if (isMember() || chosen || parameter("project")) await loading;
   if (!choiceIsValid()) chosen = isMember() ? projectNames()[0] : "";
   applyChoice();
 }
