@@ -273,7 +273,7 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         "Remove the source": [_until("source list", r"root@kvm1 +0")],
     },
     "hardware.md": {
-        "Install Windows from an ISO": [_delete_vms],
+        "1. Create the VM": [_delete_vms],
         "novacron vm edit desk": ["novacron vm stop desk --force"],
     },
     "private-networks.md": {"1. Create the network": [_delete_vms]},
@@ -403,10 +403,6 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "rebuilding.md": {"": "asks a person; tests/cli/declarative/test_vm_rebuild.py runs them"},
     "images.md": {"novacron image import https:": "needs a web server"},
     "virtual-machines.md": {"Connect": "needs a distribution's image, and a person"},
-    "hardware.md": {
-        "Microsoft's 2023 certificates": "needs a newer ovmf than Debian's",
-        "Pass a PCI device through": "needs physical devices",
-    },
     "first-vm.md": {"3. Log in": "needs a distribution's image, and a person"},
     "shared-storage.md": {
         "1. Export a directory": "needs an NFS server",

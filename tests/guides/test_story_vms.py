@@ -19,6 +19,7 @@ STORY = Story(
         "pools.md",
         "importing.md",
         "hardware.md",
+        "secure-boot.md",
         "growing.md",
         "private-networks.md",
         "vlan-trunks.md",
