@@ -250,6 +250,12 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         "novacron vm exec": [_until("vm console demo --log", "guest ready")],
         "novacron vm migrate": [_until("nodes", r"two +up")],
     },
+    "virtual-machines.md": {
+        "1. Look at the VM": [
+            IMPORT,
+            "novacron vm create web --image debian-13 --cpus 2 --memory 1G --disk 20G --publish 8080:80",
+        ]
+    },
     "snapshots.md": {
         "1. Take a snapshot": [_delete_vms, f"novacron vm create web {TINY}"],
         "novacron vm restore": [_let_web_write],
@@ -402,7 +408,6 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "opentofu-backups.md": {"": "tests/integrations/opentofu/test_safekeeping.py runs it"},
     "rebuilding.md": {"": "asks a person; tests/cli/declarative/test_vm_rebuild.py runs them"},
     "images.md": {"novacron image import https:": "needs a web server"},
-    "virtual-machines.md": {"Connect": "needs a distribution's image, and a person"},
     "first-vm.md": {"3. Log in": "needs a distribution's image, and a person"},
     "shared-storage.md": {
         "1. Export a directory": "needs an NFS server",
