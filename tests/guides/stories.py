@@ -419,7 +419,9 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "projects.md": {
         "Hand over backups": "needs a deleted project's backups; tests/api/projects/test_backup_owners.py has them"
     },
-    "monitoring.md": {"Receivers": "needs servers; tests/api/operations/test_alerts.py has them"},
+    "monitoring.md": {
+        "sudo novacron alerts": "needs servers; tests/api/operations/test_alerts.py has them"
+    },
     "san.md": {
         "": "needs an array; tests/integrations/opentofu/test_lvm_pool.py runs its commands"
     },
