@@ -440,10 +440,8 @@ NOT_RUN: dict[str, dict[str, str]] = {
         "CPU shares": "needs cgroups; tests/host/shares.py changes them on installed hosts",
         "NICs": "shows no output; tests/orchestration/vms/test_io_settings.py makes these changes",
     },
-    "security.md": {
-        "Hardware modules": "needs a PKCS#11 module",
-        "Encrypt a pool": "needs dm-crypt; tests/lab/guest/encrypted_pool.py runs it",
-    },
+    "security.md": {"Hardware modules": "needs a PKCS#11 module"},
+    "encrypted-pool.md": {"": "needs dm-crypt; tests/lab/guest/encrypted_pool.py runs it"},
     "database.md": {"The cache": "is for Redis; tests/cache/test_guide.py checks it"},
     "audit.md": {"Protecting the anchors": "is SQL; tests/cluster/anchoring/test_node.py runs it"},
     "boot-analysis.md": {"": "shows no output; tests/boot/analysis has each analysis"},

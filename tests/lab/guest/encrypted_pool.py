@@ -24,7 +24,7 @@ def test_the_device_below_the_pool_shows_nothing_of_a_disk(tmp_path: Path) -> No
     run("modprobe -a loop dm_crypt xts ext4 && truncate -s 64M device")
     device = run("losetup --find --show device")
     try:
-        for line in manual.sections(page="docs/guide/security.md")["Stolen disks"]:
+        for line in manual.sections(page="docs/guide/encrypted-pool.md")["1. Encrypt the device"]:
             if not line.startswith(("sudo apt", "sudo systemctl", "sudo chown")):
                 line = line.replace("sudo ", "").replace(DEVICE, device)
                 run(line.replace("luksFormat", CHEAP_FORMAT))
