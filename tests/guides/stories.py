@@ -428,6 +428,7 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "windows.md": {"": "needs a Windows image; tests/cli/vm/test_password.py runs its commands"},
     "api.md": {"": "tests/integration/test_programs.py runs its programs"},
     "opentofu.md": {"": "tests/integrations/opentofu/test_infrastructure.py runs its examples"},
+    "opentofu-projects.md": {"": "tests/integrations/opentofu/test_infrastructure.py runs it"},
     "certificate.md": {"": "needs a public CA; tests/api/test_own_certificate.py uses its own"},
     "cluster-test.md": {
         "": "takes minutes; tests/guest/self_test.py runs it and prints its output"

@@ -1,4 +1,4 @@
-"""Follows the guide to OpenTofu on a host that has no way to the internet."""
+"""Follows the guides to OpenTofu on a host that has no way to the internet."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.host import builds, manual
 from tests.host.hosts import HOME, Host, wait_for
 from tests.integrations.opentofu.lan import disk
 
-PAGE = (manual.CHECKOUT / "docs/guide/opentofu.md").read_text()
+_PAGES = ("docs/guide/opentofu.md", "docs/guide/opentofu-projects.md")
 _PORT = 8099
 
 
@@ -39,8 +39,11 @@ def prepare(host: Host) -> None:
 
 
 def run_guide(host: Host, *left_out: str) -> None:
-    """Write the page's files and type its commands, with `yes` for each question."""
-    blocks, exports = list(manual.blocks(PAGE)), ["export TF_CLI_ARGS=-no-color"]
+    """Write the pages' files and type their commands, with `yes` for each question."""
+    text = "".join((manual.CHECKOUT / page).read_text() for page in _PAGES)
+    # The destroy comes last, so that it also removes what the second page creates.
+    blocks = sorted(manual.blocks(text), key=lambda block: "$ tofu destroy" in block.text)
+    exports = ["export TF_CLI_ARGS=-no-color"]
     assert set(left_out) <= {block.heading for block in blocks}
     for block in (one for one in blocks if one.heading not in left_out):
         if name := re.match(r"# (\S+\.tf)\n", block.text):

@@ -581,9 +581,7 @@ def test_removal_deletes_no_disk(host: Host, db: str) -> None:
 def test_the_guide_to_opentofu_needs_no_go(host: Host) -> None:
     opentofu.prepare(host)
     assert not host.succeeds("command -v go")
-    opentofu.run_guide(
-        host, "Install it without the package", "The lock file", "Connect to a cluster"
-    )
+    opentofu.run_guide(host, "For a cluster")
     assert host.run("sudo dpkg --verify novacron-opentofu") == ""
     assert host.state("web") is None
     assert not host.json("network list")["networks"]

@@ -27,7 +27,8 @@ from tests.waiting import DEADLINE, wait_until
 pytestmark = pytest.mark.slow
 
 RUNNING_CLUSTER = running_lan_cluster
-GUIDE = list(manual.blocks((ROOT / "docs/guide/opentofu.md").read_text()))
+PAGES = ("guide/opentofu.md", "guide/opentofu-projects.md", "reference/opentofu-resources.md")
+GUIDE = [block for page in PAGES for block in manual.blocks((ROOT / "docs" / page).read_text())]
 
 
 def resource(address, **attributes):
@@ -298,7 +299,7 @@ def test_an_image_purges_only_its_own_trash_and_only_if_told(cluster, tofu):
     assert "of VM two on node-c" in tofu.destroy().partition("What it takes to delete image")[2]
     assert trash(cluster) == ["bystander"]
     assert "gold" not in images(cluster)
-    # Its network is gone. As the guide says, a new one of that name lets it be restored.
+    # Its network is gone. As the manual says, a new one of that name lets it be restored.
     cluster.first.run("network", "create", "near", "--subnet", "10.32.0.0/24")
     [entry] = cluster.ask_all("cluster/trash")["entries"]
     node_b.run("trash", "restore", entry["id"], "--name", "bystander")
@@ -572,7 +573,7 @@ def follow_guide(tofu, *headings):
 def reader(tofu):
     """A workspace whose provider is installed as the guide says."""
     subprocess.run(["rm", "-r", ".terraform", ".terraform.lock.hcl"], cwd=tofu.folder, check=True)
-    follow_guide(tofu, "Install it without the package", "Begin a configuration")
+    follow_guide(tofu, "The provider without the package", "3. Begin a configuration")
     return tofu
 
 
@@ -580,16 +581,17 @@ def test_the_guides_images_networks_and_projects_run_as_printed(cluster, reader)
     add_user(cluster, "ada")
     cluster.first.run("network", "create", "legacy", "--subnet", "10.40.0.0/24")
     (reader.folder / "appliance.raw").write_bytes(disk("appliance"))
-    follow_guide(reader, "Images", "Networks", "Projects and members", "Import what exists")
+    follow_guide(reader, "1. Describe an image", "2. Describe a network")
+    follow_guide(reader, "3. Create the project", "4. Import what exists")
     reader.assert_empty_plan()
     assert cluster.first.ask("projects/store")["networks"] == ["office"]
     reader.destroy()
 
 
 def test_the_guides_first_configuration_runs_as_printed(cluster, reader):
-    follow_guide(reader, "A first configuration")
+    follow_guide(reader, "4. Create a VM")
     assert cluster.first.ask("vms/web")["state"] == "running"
-    follow_guide(reader, "Purge with the image or project")
+    follow_guide(reader, "5. Destroy it")
     assert "web" not in trash(cluster)
     assert reader.state() == {}
 
