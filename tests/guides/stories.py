@@ -257,7 +257,7 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         ]
     },
     "snapshots.md": {
-        "1. Take a snapshot": [_delete_vms, f"novacron vm create web {TINY}"],
+        "1. Take a snapshot": [f"novacron vm create web {TINY}"],
         "novacron vm restore": [_let_web_write],
         "novacron trash restore": [_let_web_write],
     },

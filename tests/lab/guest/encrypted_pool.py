@@ -1,4 +1,4 @@
-"""The steps of the guide to security put a pool's directory on dm-crypt."""
+"""The steps of the guide to an encrypted pool put its directory on dm-crypt."""
 
 from __future__ import annotations
 
