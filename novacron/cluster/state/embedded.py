@@ -29,6 +29,7 @@ from novacron.cluster.state.store import (
     revision_compacted_error,
 )
 from novacron.data_directory import DataDirectory
+from novacron.database.sqlite.files import side_files
 from novacron.database.sqlite.host_file import HostFile
 from novacron.database.store import DatabaseFullError, DatabaseUnavailableError
 from novacron.record import Record
@@ -80,6 +81,17 @@ COMMIT;
         """Set during migration to etcd; writes are rejected."""
         self._commits = 0
         self._waiters = trio.lowlevel.ParkingLot()
+
+    async def delete(self) -> None:
+        """Close and delete the file, even if cancelled."""
+
+        def unlink_files() -> None:
+            for path in self.path, *side_files(self.path):
+                path.unlink(missing_ok=True)
+
+        with trio.CancelScope(shield=True):
+            await self.close()
+            await trio.to_thread.run_sync(unlink_files)
 
     async def head(self) -> Head:
         """Return the state file's epoch, revision number and compaction point."""

@@ -229,6 +229,7 @@ class ClusterStateService:
     async def opened_state_file(self) -> AsyncIterator[EmbeddedState]:
         """Open the state file, and close it again unless it has become this node's state."""
         embedded = EmbeddedState(self.state_file, self.directory)
+        existed = await trio.to_thread.run_sync(presence.exists, self.state_file)
         try:
             for notice in await embedded.open():
                 logger.warning(notice)
@@ -236,7 +237,8 @@ class ClusterStateService:
         finally:
             # Also after a stop or a failure: no one closes a service that has not opened.
             if self.embedded is not embedded:
-                await embedded.close()
+                # The next boot would take a new, empty file for the state.
+                await (embedded.close() if existed else embedded.delete())
 
     async def _open_state_file(self, *, has_member: bool) -> None:
         async with self.opened_state_file() as embedded:

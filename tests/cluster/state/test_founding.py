@@ -239,18 +239,21 @@ async def test_an_interrupted_start_over_leaves_no_empty_state(
         assert await service.store.get(STARTED_OVER_KEY) is not None
 
 
-async def test_a_failed_start_over_closes_the_state_file(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("has_file", [True, False])
+async def test_a_failed_start_over_leaves_no_open_or_new_state_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_file: bool
 ) -> None:
     async def fail(*_: Any) -> None:
         raise OSError("No space left on device")
 
     async with state_nodes(tmp_path, 2) as (first, _):
         await until(lambda: first.service.embedded is None)
+        if not has_file:
+            first.service.state_file.unlink()
         monkeypatch.setattr(EmbeddedState, "reset", fail)
         with pytest.raises(OSError, match="No space"):
             await reset._reset_embedded_state(first.service, {})
-        assert first.service.state_file.exists()
+        assert first.service.state_file.exists() == has_file
         assert not Path(f"{first.service.state_file}-wal").exists()
 
 
