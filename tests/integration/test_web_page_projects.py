@@ -179,7 +179,11 @@ def share_a_list_of_one_project(site: Site) -> None:
     assert browser.evaluate(shows) == "#/machines?project=blog blog"
 
     choose_project(browser, "All projects")
-    browser.wait(f"{shows} === '#/machines '")
+    browser.wait(f"{shows} === '#/machines?project=* '")
+    browser.evaluate("history.back()")
+    browser.wait(f"{shows} === '#/machines?project=blog blog'")
+    browser.evaluate("history.forward()")
+    browser.wait(f"{shows} === '#/machines?project=* '")
     browser.open("about:blank")
     browser.open(f"{site.url}#/machines?project=shop")
     browser.wait_for_text("No VMs yet", "main")
@@ -189,6 +193,11 @@ def share_a_list_of_one_project(site: Site) -> None:
     browser.wait_for_text("Project lab does not exist, or you have no role in it.", "#notices")
     assert browser.evaluate(shows) == "#/machines?project=shop shop"
     browser.evaluate("document.querySelector('#notices').replaceChildren()")
+    site.node.run("project", "create", "lab")
+    browser.evaluate("location.hash = '/machines?project=lab'")
+    browser.wait(f"{shows} === '#/machines?project=lab lab'")
+    choose_project(browser, "shop")
+    site.node.run("project", "delete", "lab")
 
 
 def create_a_vm_by_its_full_name(site: Site, tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ import { handleFinderKey } from "./parts/finder.js";
 import { dateTime } from "./parts/format.js";
 import { findSection, missingRole, showNavigation } from "./parts/navigation.js";
 import { openNotification } from "./parts/notices.js";
-import { chosenProject, enterView, followProjectOfAddress, reloadAccess, startAs } from "./parts/projects.js";
+import { adoptProject, chosenProject, enterView, otherProjectOfAddress, putProjectInAddress, reloadAccess, startAs } from "./parts/projects.js";
 import { keepTablesFitted } from "./parts/table-fit.js";
 import { empty, errorBanner, heading, warning } from "./parts/widgets.js";
 import { finishProviderLogin, logIn, logInAgain } from "./views/login.js";
@@ -82,19 +82,28 @@ async function recoverFromImportError(shown, title, cause) {
   else show(cause);
 }
 
-function followProject() {
-  const unknown = current.listsProject && followProjectOfAddress();
-  if (!unknown) return;
+/** Choose the project that a list's address names. It may have been created or granted a moment ago. */
+async function openProject(shown, name) {
+  if (adoptProject(name)) return;
+  const failed = (error) => shown === current && showFailure(shown.section.title, error);
+  await retryWhileUnavailable(() => shown === current && reloadAccess(), failed).catch(() => {});
+  if (shown !== current || adoptProject(name)) return;
   const instead = chosenProject() ? `project ${chosenProject()}` : "all projects";
-  openNotification("Open project")("failed", warning(`Project ${unknown} does not exist, or you have no role in it. This page shows ${instead}.`));
+  openNotification("Open project")("failed", warning(`Project ${name} does not exist, or you have no role in it. This page shows ${instead}.`));
 }
 
 async function showCurrentView({ keepFocus } = {}) {
   const [name, ...rest] = route().slice(2).split("/");
   const section = findSection(name, rest[0]);
-  const shown = (current = { section, route: route(), listsProject: section.inProject && !rest[0] });
+  const shown = (current = { section, route: route() });
   const projectBefore = user.project;
-  followProject();
+  if (section.inProject && !rest[0]) {
+    const other = otherProjectOfAddress();
+    if (other !== null) await openProject(shown, other);
+    if (shown !== current) return;
+    shown.listsProject = true;
+    putProjectInAddress();
+  }
   enterView(Boolean(section.inProject));
   // The buttons of the former view would act in the new project.
   if (user.project !== projectBefore) main.replaceChildren();
@@ -141,9 +150,8 @@ async function showCurrentView({ keepFocus } = {}) {
 
 /** A view stays, with its selection and the focus, if only its parameters change. */
 function followAddress() {
-  const named = current.listsProject && parameter("project");
-  if (route() !== current.route || (named && named !== chosenProject())) return showCurrentView();
-  followProject();
+  if (route() !== current.route || (current.listsProject && otherProjectOfAddress() !== null)) return showCurrentView();
+  if (current.listsProject) putProjectInAddress();
   redraw();
   refresh();
 }
@@ -191,7 +199,10 @@ try {
   addEventListener("hashchange", followAddress);
   // Arrow keys choose one project after another, so the focus stays in the selector.
   addEventListener("projectchange", () => showCurrentView({ keepFocus: document.activeElement.matches(".project select") }));
-  addEventListener("accesschange", () => showNavigation(current.section));
+  addEventListener("accesschange", () => {
+    showNavigation(current.section);
+    if (current.listsProject && route() === current.route && !parameter("project")) putProjectInAddress();
+  });
   setInterval(() => document.hidden || connection.login || reloadAccess().catch(() => {}), ACCESS_INTERVAL_MS);
   addEventListener("redraw", () => current.loaded && renderView());
   addEventListener("keydown", focusSearch);

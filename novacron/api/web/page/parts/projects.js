@@ -4,6 +4,8 @@ import { parameter, setParameters } from "./address.js";
 import { get, reloadPage, user } from "./api.js";
 
 export const DEFAULT_PROJECT = "default";
+/** In an address. No project can have this name. */
+const ALL_PROJECTS = "*";
 const ROLES = ["viewer", "operator", "admin"];
 
 /** The projects from /projects; null until they have loaded. */
@@ -55,15 +57,25 @@ export function chooseProject(name, hash = location.hash) {
   dispatchEvent(new Event("projectchange"));
 }
 
-/**
- * Choose the project that a list's address names, and name the chosen one there, so that a link shows everyone the same list.
- * Return the named project if the user cannot choose it.
- */
-export function followProjectOfAddress() {
+/** Return the project that the address names instead of the chosen one, which is "" for all. Otherwise return null. */
+export function otherProjectOfAddress() {
   const named = parameter("project");
-  if (projectNames().includes(named)) localStorage.project = chosen = named;
-  if (named !== chosen) setParameters({ project: chosen });
-  return named === chosen ? "" : named;
+  if (named === ALL_PROJECTS) return chosen && !isMember() ? "" : null;
+  return named && named !== chosen ? named : null;
+}
+
+/** Choose the project of an address, and return whether the user can. */
+export function adoptProject(name) {
+  const isKnown = !name || projectNames().includes(name);
+  if (isKnown) localStorage.project = chosen = name;
+  return isKnown;
+}
+
+/** Name the chosen project in a list's address, so that Back and a shared link show the same list. */
+export function putProjectInAddress() {
+  const named = parameter("project");
+  const wanted = chosen || (named === ALL_PROJECTS || projectNames().length > 1 ? ALL_PROJECTS : "");
+  if (named !== wanted) setParameters({ project: wanted });
 }
 
 /** Take over a response of /whoami, in which only a person has `cluster_role`. */
@@ -86,7 +98,7 @@ export async function startAs(identity) {
   setIdentity(identity);
   const loading = loadProjects().catch(() => {});
   // The overview must not wait for them: it matters most when the cluster state is slow.
-  if (isMember() || chosen || parameter("project")) await loading;
+  if (isMember() || chosen) await loading;
   if (!choiceIsValid()) chosen = isMember() ? projectNames()[0] : "";
   applyChoice();
 }
