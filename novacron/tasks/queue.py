@@ -17,7 +17,9 @@ import trio
 
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords
+from novacron.database.store import DatabaseFullError
 from novacron.errors import DatabaseError, NovaCronError, VmConflictError
+from novacron.files import disk_full
 from novacron.log import spans
 from novacron.pacing import clock
 from novacron.pacing.retry import backoff_delay
@@ -38,6 +40,7 @@ __all__ = ["Task", "TaskContext", "Tasks"]
 log = logging.getLogger("novacron.tasks")
 
 ROLLBACK_RETRY_SECONDS = 5.0
+START_WAIT_SECONDS = 5.0  # for all rollbacks at the node's start, before other tasks begin
 RETRY_DELAY_SECONDS = 2.0  # before the second attempt; doubles each time
 TASK_IDS: ContextVar[Callable[[], Awaitable[str]] | None] = ContextVar("task_ids", default=None)
 
@@ -156,6 +159,8 @@ class Tasks(TaskTable):
         self._classes: dict[str, type[TaskArguments]] = {}
         self._rollbacks = Rollbacks(self._save_task, missing_handlers)
         self._held: set[str] = set()
+        self._recovering: dict[str, trio.Event] = {}
+        """By task id: the rollbacks that the node's start has begun, until they end."""
         self._running = 0
         self._started = trio.Event()
         self._nursery: trio.Nursery | None = None
@@ -241,23 +246,57 @@ class Tasks(TaskTable):
         before: BeforeTask | None = None,
         undo: BeforeTask | None = None,
     ) -> None:
-        """Roll back interrupted tasks, then start waiting ones. *undo* precedes each undo step."""
+        """Roll back interrupted tasks, then start waiting ones. *undo* precedes each undo step.
+
+        A slow rollback, as in a hung pool, goes on in *nursery* and blocks only what its task holds.
+        """
         self._before, self._rollbacks.before_step = before, undo
-        for entry in list(self._entries.values()):
-            if entry.task.state in ENDED:
-                await self._rollbacks.drop_stale_steps(entry)
-            await self._rollbacks.run(entry)
-            task = entry.task
-            if task.state == "running":
-                if task.resumes:
-                    await self._save_task(entry, task.model_copy(update={"state": "waiting"}))
-                    continue
-                await self._mark_task_ended(entry, "failed", (), error=failures.cut_off_error(task))
+        deadline = trio.current_time() + START_WAIT_SECONDS
+        for entry in list(self._unfinished.values()):
+            if entry.task.undo or entry.task.state == "running":
+                earlier = [
+                    done
+                    for id, done in self._recovering.items()
+                    if not set(self.holds(id)).isdisjoint(entry.task.holds)
+                ]
+                done = self._recovering[entry.task.id] = trio.Event()
+                entry.retrying_rollback = True
+                nursery.start_soon(self._recover, entry, earlier)
+                with trio.move_on_at(deadline):
+                    await done.wait()
         self._nursery = nursery
         self._started.set()
         nursery.start_soon(self._retry_rollbacks)
         nursery.start_soon(self._keep_storing_steps)
         self._start_waiting_tasks()
+
+    async def wait_recovered(self) -> None:
+        """Wait until :meth:`run` has tried to roll back every interrupted task."""
+        await self._started.wait()
+        for done in list(self._recovering.values()):
+            await done.wait()
+
+    async def _recover(self, entry: TaskEntry, earlier: Sequence[trio.Event]) -> None:
+        for done in earlier:
+            await done.wait()
+        while True:
+            with contextlib.suppress(DatabaseFullError):
+                await self._roll_back_interrupted(entry)
+                break
+            await trio.sleep(disk_full.RETRY_SECONDS)
+        entry.retrying_rollback = False
+        self._recovering.pop(entry.task.id).set()
+        self._start_waiting_tasks()
+
+    async def _roll_back_interrupted(self, entry: TaskEntry) -> None:
+        if entry.task.state in ENDED:
+            await self._rollbacks.drop_stale_steps(entry)
+        await self._rollbacks.run(entry)
+        task = entry.task
+        if task.state == "running" and task.resumes:
+            await self._save_task(entry, task.model_copy(update={"state": "waiting"}))
+        elif task.state == "running":
+            await self._mark_task_ended(entry, "failed", (), error=failures.cut_off_error(task))
 
     def close(self) -> None:
         """Stop starting tasks. Running ones are rolled back when the node next starts."""
@@ -273,6 +312,8 @@ class Tasks(TaskTable):
         entry = self._find_task(reference)
         if entry.task.state == "running" and entry.scope is None:
             await self._started.wait()  # It was interrupted, and is about to be rolled back.
+            if (done := self._recovering.get(entry.task.id)) is not None:
+                await done.wait()
             if entry.task.state in ENDED:
                 return entry.view()
         if entry.task.state in ENDED and entry.task.rollback_error:
@@ -313,11 +354,13 @@ class Tasks(TaskTable):
         if self._nursery is None:
             return
         # First in, first out: a waiting task blocks later ones from the resources it needs.
-        needed = set(self._held)
+        needed = self._held.union(*map(self.holds, self._recovering))
         stalled: set[str] = set()
         for entry in list(self._unfinished.values()):
             task = entry.task
             if task.state != "waiting" or entry.scope is not None or entry.cancel_requested:
+                continue
+            if task.id in self._recovering:
                 continue
             if task.kind not in self._handlers and (why := self._missing_handlers()):
                 stalled.update(task.holds)
@@ -442,6 +485,7 @@ class Tasks(TaskTable):
                 if (
                     task.state in ENDED
                     and task.rollback_error
+                    and not entry.retrying_rollback
                     and not any(map(self.busy, task.holds))
                 ):
                     await self._retry_rollback(entry)

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
+from functools import partial
 
 import trio
 
+from novacron.orchestration.availability.outages.core import RECOVERY_SECONDS
 from novacron.units import MIB
 from novacron.vm.storage import probes
+from tests.orchestration.qemu_host import create
 from tests.simulation import facts
 from tests.simulation.calls import call, list_vms, run_task
 from tests.simulation.qemu.test_in_cluster import protected_vm
+from tests.simulation.scheduler import ProcessEndedError
 from tests.simulation.world import simulate
 
 
@@ -142,5 +147,32 @@ def test_a_search_for_a_probe_file_that_fails_does_not_mark_the_pool_as_a_copy()
         host.power_off()
         await trio.sleep(30)
         assert len(facts.guest_hosts(world, vm.id)) == 1
+
+    simulate(scenario, seed=1, prepare=only_ceph)
+
+
+def test_a_rollback_in_a_hung_pool_keeps_no_other_vm_of_the_rebooted_host_down():
+    async def scenario(world):
+        host = world.hosts[0]
+        vm = await protected_vm(world, host)
+        local = await host.boot.call(partial(create, host.boot.parts, "mail", start=True))
+
+        def hang_and_cut_power():
+            world.storage.hang("ceph", host.name)
+            host.power_off()
+
+        world.strike(hang_and_cut_power, where=is_in("switch_overlays"))
+        with contextlib.suppress(ProcessEndedError):
+            await run_task(host, "vm.snapshot", vm=vm.id, name="before", memory=False)
+        assert not host.is_on
+        host.power_on()
+        boot = await host.start_node()
+        await trio.sleep(15)
+        assert [task.kind for task in boot.parts.tasks.active(vm.id)] == ["vm.snapshot"]
+        assert facts.guest_hosts(world, local.id) == [host]
+        await run_task(host, "vm.stop", vm=local.id, force=True)
+        await trio.sleep(RECOVERY_SECONDS + 60)  # The node has not seen the outage begin.
+        [other] = facts.guest_hosts(world, vm.id)
+        assert other is not host
 
     simulate(scenario, seed=1, prepare=only_ceph)

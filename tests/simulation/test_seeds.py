@@ -40,6 +40,7 @@ FAILED = [
     Plan(seed=483501431, faults=10, nodes=5),
     Plan(seed=586126699, faults=10, nodes=3),
     Plan(seed=955671757, faults=10, nodes=3),
+    Plan(seed=610590183, faults=10, nodes=3),
 ]
 """Add the plan of each seed that has failed, as its command gives it. A change of the product gives a
 seed another story, so also write the order of events down in ``test_findings.py``."""

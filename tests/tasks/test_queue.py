@@ -9,6 +9,7 @@ import trio.testing
 from novacron.config.schema import OrchestrationSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords, Put
+from novacron.tasks import queue
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
 from novacron.tasks.record import LastingEffect, TaskArguments, UndoStep
@@ -324,3 +325,36 @@ async def test_cancelling_an_interrupted_task_does_not_abandon_its_rollback(tmp_
     await records.close()
     [pending] = tasks.unfinished()
     assert [step.kind for step in pending.undo] == ["remove"]
+
+
+async def test_a_slow_rollback_at_the_start_blocks_only_what_its_task_holds(tmp_path, monkeypatch):
+    monkeypatch.setattr(queue, "START_WAIT_SECONDS", 0)
+    pool_responds = trio.Event()
+
+    async def remove(step):
+        if step.name == "db":
+            await pool_responds.wait()
+        (tmp_path / step.name).unlink()
+
+    async with tasks_on(tmp_path) as tasks:
+        handle(tasks, making(tmp_path, lambda running: pool_responds.wait()))
+        hung, other = [await tasks.enqueue(Make(name=vm), vm, holds=[vm]) for vm in ("db", "web")]
+        await until(lambda: (tmp_path / "db").exists() and (tmp_path / "web").exists())
+
+    def prepare(tasks):
+        tasks.register_undo(Remove, remove)
+        handle(tasks, making(tmp_path, lambda running: running.commit()))
+
+    async with tasks_on(tmp_path, prepare=prepare) as tasks, trio.open_nursery() as nursery:
+        nursery.start_soon(tasks.cancel, hung.id)
+        behind, free = [await tasks.enqueue(Make(name=vm), vm, holds=[vm]) for vm in ("db", "web")]
+        with trio.fail_after(DEADLINE):
+            assert (await tasks.wait_ended(free.id)).state == "done"
+            assert (await tasks.wait_ended(other.id)).state == "failed"
+            assert [task.state for task in tasks.active("db")] == ["running", "waiting"]
+            pool_responds.set()
+            await tasks.wait_recovered()
+            assert (await tasks.wait_ended(hung.id)).state == "failed"
+            assert (await tasks.wait_ended(behind.id)).state == "done"
+    assert (tmp_path / "db").exists()
+    assert (tmp_path / "web").exists()

@@ -10,8 +10,6 @@ from itertools import takewhile
 import trio
 
 from novacron.config.schema import OrchestrationSettings
-from novacron.database.store import DatabaseFullError
-from novacron.files import disk_full
 from novacron.orchestration.frame.controller import Controller, leave_loop
 from novacron.orchestration.host import Host, unfinished_disks
 from novacron.orchestration.host.fence import Fence
@@ -81,13 +79,9 @@ class Agent:
         """Roll back interrupted tasks, then run tasks and automatic starts in *nursery*."""
         # Plan before tasks run: an interrupted task may need a VM that is about to be started.
         missing = await self.autostart.plan()
-        while True:
-            # The rollback of an interrupted task has to be saved.
-            with contextlib.suppress(DatabaseFullError):
-                await self._tasks.run(nursery, self._before_task, self._confirm_vm_ownership)
-                break
-            await trio.sleep(disk_full.RETRY_SECONDS)
+        await self._tasks.run(nursery, self._before_task, self._confirm_vm_ownership)
         nursery.start_soon(self.autostart.start_all, missing)
+        await self._tasks.wait_recovered()
         self.started.set()
 
     async def _before_task(self, task: Task) -> None:
