@@ -87,7 +87,8 @@ def check_unchanged(host: Host, client: Namespace) -> list[str]:
     wait_for_answers(client)
     for server in SERVERS:
         wait_for_agent(host, server.name, **patiently)
-        assert in_guest(host, server.name, f"cat /sys/class/net/{server.nic}/address") == server.mac
+        # Not in sysfs: udev 257 calls the NIC on q35 ens18, and enp6s18 only as an alternative name.
+        assert server.mac in in_guest(host, server.name, f"ip link show dev {server.nic}").split()
     assert f"virtio-{SERIAL}" in in_guest(host, MAIL.name, "ls /dev/disk/by-id").split()
     assert "Secure boot enabled" in in_guest(host, VAULT.name, "dmesg")
     return [boot_id(host, server.name) for server in SERVERS]
