@@ -131,7 +131,9 @@ class Journeys:
             self._left_at[vm] = {}
             self._check_size(vm, qemu)
         if journey is not None:
-            self._left_at[vm][journey.source] = journey.decided_at
+            # A VM has not left a host that only claimed it, and failed to start it.
+            if journey.cause != "fail-over" or journey.source is former:
+                self._left_at[vm][journey.source] = journey.decided_at
             self.counts["automatic_migrations"] += journey.cause == "balancer"
 
     def _check_size(self, vm, qemu):
