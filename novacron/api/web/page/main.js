@@ -97,11 +97,13 @@ async function showCurrentView({ keepFocus } = {}) {
   const section = findSection(name, rest[0]);
   const shown = (current = { section, route: route() });
   const projectBefore = user.project;
-  if (section.inProject && !rest[0]) {
+  shown.listsProject = section.inProject && !rest[0];
+  if (shown.listsProject) {
     const other = otherProjectOfAddress();
-    if (other !== null) await openProject(shown, other);
+    shown.seeksProject = other !== null;
+    if (shown.seeksProject) await openProject(shown, other);
     if (shown !== current) return;
-    shown.listsProject = true;
+    shown.seeksProject = false;
     putProjectInAddress();
   }
   enterView(Boolean(section.inProject));
@@ -150,7 +152,8 @@ async function showCurrentView({ keepFocus } = {}) {
 
 /** A view stays, with its selection and the focus, if only its parameters change. */
 function followAddress() {
-  if (route() !== current.route || (current.listsProject && otherProjectOfAddress() !== null)) return showCurrentView();
+  const changesProject = current.seeksProject || (current.listsProject && otherProjectOfAddress() !== null);
+  if (route() !== current.route || changesProject) return showCurrentView();
   if (current.listsProject) putProjectInAddress();
   redraw();
   refresh();
