@@ -270,6 +270,10 @@ class Tasks(TaskTable):
         nursery.start_soon(self._keep_storing_steps)
         self._start_waiting_tasks()
 
+    def awaits_recovery(self, id: str) -> bool:
+        """Return whether :meth:`run` has yet to deal with a task, so that a cancellation would wait."""
+        return not self._started.is_set() or id in self._recovering
+
     async def wait_recovered(self) -> None:
         """Wait until :meth:`run` has tried to roll back every interrupted task."""
         await self._started.wait()
@@ -395,6 +399,8 @@ class Tasks(TaskTable):
             is_saved = False
             # The records cannot be written: the node rolls the task back at its next start.
             log.error("cannot save task %s: %s", entry.task.id, exc)
+            if entry.task.state == "waiting":  # It is started again, and would spin on a full disk.
+                await trio.sleep(disk_full.RETRY_SECONDS)
         finally:
             if not entry.task.overtakes:
                 self._running -= entry.task.traits.takes_slot

@@ -9,6 +9,8 @@ from functools import partial
 import trio
 
 from novacron.orchestration.availability.outages.core import RECOVERY_SECONDS
+from novacron.orchestration.storage.snapshots import RemoveFile
+from novacron.tasks.record import Task, Undo
 from novacron.units import MIB
 from novacron.vm.storage import probes
 from tests.orchestration.qemu_host import create
@@ -174,5 +176,28 @@ def test_a_rollback_in_a_hung_pool_keeps_no_other_vm_of_the_rebooted_host_down()
         await trio.sleep(RECOVERY_SECONDS + 60)  # The node has not seen the outage begin.
         [other] = facts.guest_hosts(world, vm.id)
         assert other is not host
+
+    simulate(scenario, seed=1, prepare=only_ceph)
+
+
+def test_a_stopped_vm_that_always_autostarts_does_so_after_a_slow_rollback():
+    async def scenario(world):
+        host = world.hosts[0]
+        parts = host.boot.parts
+        options = {"pool": "ceph", "start": False, "autostart": "always"}
+        vm = await host.boot.call(partial(create, parts, "db", **options))
+        step = Undo(kind=RemoveFile.KIND, arguments={"pool": "ceph", "file": f"vms/{vm.id}/old"})
+        pending = {"state": "failed", "undo": (step,), "rollback_error": "the pool was absent"}
+        task = Task(kind="vm.snapshot", subject="db", arguments={}, holds=(vm.id,), **pending)
+        await host.boot.call(parts.tasks._add_task, task)
+        world.storage.hang("ceph", host.name)
+        host.power_off()
+        host.power_on()
+        boot = await host.start_node()
+        await trio.sleep(7)
+        assert boot.parts.tasks.awaits_recovery(task.id)
+        world.storage.heal("ceph", host.name)
+        await trio.sleep(30)
+        assert facts.guest_hosts(world, vm.id) == [host]
 
     simulate(scenario, seed=1, prepare=only_ceph)

@@ -9,6 +9,8 @@ import trio.testing
 from novacron.config.schema import OrchestrationSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords, Put
+from novacron.database.store import DatabaseFullError
+from novacron.files.disk_full import RETRY_SECONDS
 from novacron.tasks import queue
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
@@ -358,3 +360,27 @@ async def test_a_slow_rollback_at_the_start_blocks_only_what_its_task_holds(tmp_
             assert (await tasks.wait_ended(behind.id)).state == "done"
     assert (tmp_path / "db").exists()
     assert (tmp_path / "web").exists()
+
+
+async def test_a_task_that_cannot_be_saved_pauses_before_each_new_attempt(tmp_path, monkeypatch):
+    events = []
+
+    async def save(entry, task, changes=()):
+        events.append("save")
+        if events.count("save") < 3:
+            raise DatabaseFullError("cannot save the task")
+        await real_save(entry, task, changes)
+
+    async def pause(seconds):
+        events.append(seconds)
+        await trio.lowlevel.checkpoint()
+
+    async with tasks_on(tmp_path) as tasks:
+        await trio.testing.wait_all_tasks_blocked()
+        real_save = tasks._save_task
+        monkeypatch.setattr(tasks, "_save_task", save)
+        monkeypatch.setattr(trio, "sleep", pause)
+        handle(tasks, lambda running: running.commit())
+        task = await tasks.enqueue(Make(), "web")
+        assert (await tasks.wait_ended(task.id)).state == "done"
+    assert events == ["save", RETRY_SECONDS, "save", RETRY_SECONDS, "save"]

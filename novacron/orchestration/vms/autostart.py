@@ -128,7 +128,7 @@ class Autostart:
         self, vm: Vm, ready: dict[VmId, trio.Event], slots: trio.CapacityLimiter, *, again: bool
     ) -> None:
         await self._fence.wait_settled(vm.id)
-        if vm.id in self._always and vm.wanted != "running" and not self._tasks.busy(vm.id):
+        if vm.id in self._always and vm.wanted != "running" and not self._tasks.active(vm.id):
             # Before any wait, so that `vm stop` can cancel the start.
             await self._inventory.update(vm.id, wanted="running")
         await self._wait_for_dependencies(vm, ready)

@@ -268,10 +268,9 @@ class NodeSteps:
         return Empty()
 
     async def _end(self, node: str, request: OfTask) -> Empty:
-        if not self._tasks_run.is_set():
-            return Empty()  # They were interrupted too, and a cancellation would wait for this.
-
         def is_meant(task: Task) -> bool:
+            if self._tasks.awaits_recovery(task.id):
+                return False  # It was interrupted too, and a cancellation would wait for this.
             if (kind := self._kinds.get(task.kind)) is None:
                 return False
             step = kind.model_validate(task.arguments)
