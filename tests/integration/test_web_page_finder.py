@@ -79,7 +79,7 @@ def test_the_keyboard_finds_vms_hosts_and_tasks_of_all_nodes(node: Machine, page
         assert page.evaluate(f"{ACTIVE}.firstChild.textContent") == name
     page.press("ArrowUp")
     page.press("Enter")
-    page.wait("location.hash === '#/machines?q=tag:prod'")
+    page.wait("location.hash === '#/machines?q=tag:prod&project=*'")
     page.wait_for_text("shop_till", "tbody")
 
     # Enter may come before the results.
