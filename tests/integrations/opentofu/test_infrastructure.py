@@ -573,7 +573,8 @@ def follow_guide(tofu, *headings):
 def reader(tofu):
     """A workspace whose provider is installed as the guide says."""
     subprocess.run(["rm", "-r", ".terraform", ".terraform.lock.hcl"], cwd=tofu.folder, check=True)
-    follow_guide(tofu, "The provider without the package", "3. Begin a configuration")
+    follow_guide(tofu, "The provider without the package")
+    follow_guide(tofu, "3. Begin a configuration")
     return tofu
 
 
