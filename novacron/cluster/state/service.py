@@ -227,7 +227,7 @@ class ClusterStateService:
 
     @contextlib.asynccontextmanager
     async def opened_state_file(self) -> AsyncIterator[EmbeddedState]:
-        """Open the state file, and close it again unless it has become this node's state."""
+        """Open the state file. Unless it becomes this node's state, close it, and delete it if it is new."""
         embedded = EmbeddedState(self.state_file, self.directory)
         existed = await trio.to_thread.run_sync(presence.exists, self.state_file)
         try:

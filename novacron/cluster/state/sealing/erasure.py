@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.cluster.collections.local_copy import REPLICA_FILE
-from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.sealing.clear_text import clear_records, files_with_clear_text
 from novacron.cluster.state.sealing.service import ClusterSecrets
 from novacron.errors import NovaCronError
@@ -94,11 +93,7 @@ class ClearTextEraser:
             return True
         if not await trio.to_thread.run_sync(presence.exists, self._service.state_file):
             return False
-        unused = EmbeddedState(self._service.state_file, self._service.directory)
-        try:
-            await unused.open()
+        async with self._service.opened_state_file() as unused:
             if has_moved := bool((await unused.head()).moved):
                 await unused.erase_history()
             return has_moved
-        finally:
-            await unused.close()
