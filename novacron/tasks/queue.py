@@ -248,7 +248,7 @@ class Tasks(TaskTable):
     ) -> None:
         """Roll back interrupted tasks, then start waiting ones. *undo* precedes each undo step.
 
-        A slow rollback, as in a hung pool, goes on in *nursery* and blocks only what its task holds.
+        A slow rollback, as in a hung pool, continues in *nursery* and blocks only what its task holds.
         """
         self._before, self._rollbacks.before_step = before, undo
         deadline = trio.current_time() + START_WAIT_SECONDS
