@@ -15,6 +15,7 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from novacron.cli.finalizers import guard_finalizers
 from novacron.system import exits, installation, locales
 from novacron.system.standard_streams import ignore_stderr_failures, open_missing, run_with_output
 
@@ -27,6 +28,15 @@ _LEADING_OPTIONS = ("-c", "--config", "--context", "--project", "--set", "--data
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command line *argv* (default: ``sys.argv[1:]``) and return the exit status."""
+    try:
+        return _parse_and_run(argv)
+    except KeyboardInterrupt:
+        if sys.stderr is not None and sys.stderr.isatty():
+            print(file=sys.stderr)  # End the line after the terminal's ^C.
+        return exits.INTERRUPTED
+
+
+def _parse_and_run(argv: Sequence[str] | None) -> int:
     if "_ARGCOMPLETE" in os.environ:
         from novacron.cli.completion import complete
 
@@ -38,6 +48,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "__all__")  # as a boot does
         open_missing()
         ignore_stderr_failures()
+        guard_finalizers()
         locales.ensure_utf8_mode()
     arguments = list(sys.argv[1:] if argv is None else argv)
     typed = tuple(arguments)
@@ -81,10 +92,6 @@ def main(argv: Sequence[str] | None = None) -> int:
         print_error(error)
         invalid = isinstance(error, ConfigError) and isinstance(error, InvalidError)
         return exits.CONFIG if invalid else exits.FAILED
-    except KeyboardInterrupt:
-        if sys.stderr.isatty():
-            print(file=sys.stderr)  # End the line after the terminal's ^C.
-        return exits.INTERRUPTED
 
 
 def _dispatch_cli_command(

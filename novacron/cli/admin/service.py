@@ -22,6 +22,7 @@ from typing import Any
 from novacron.cli import main as run_command_line
 from novacron.cli.admin.channel import lookup_admin_group
 from novacron.cli.admin.dispatch import node_user
+from novacron.cli.finalizers import guard_finalizers
 from novacron.cli.local_node import describe_access
 from novacron.config.provenance import Override
 from novacron.pacing.timeouts import hang_timeout
@@ -97,6 +98,7 @@ def _run_on_client_streams(
     # Python chose the buffering for the journal, and the caller may have a terminal.
     sys.stdout.reconfigure(line_buffering=os.isatty(1))  # type: ignore[union-attr]
     locales.set_up_output(request.get("encoding", "utf-8"))
+    guard_finalizers()
     signal.signal(signal.SIGINT, signal.default_int_handler)
     threading.Thread(target=_relay_ctrl_c_from_client, args=(connection,), daemon=True).start()
     try:
