@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
 
 _RESEND_SECONDS = 0.02
 """Long enough for the finalizer to end. A signal that meets another one is sent again."""
@@ -31,8 +30,12 @@ def _interrupt_again() -> None:
     main_thread = threading.main_thread().ident or 0
     timer = threading.Timer(_RESEND_SECONDS, signal.pthread_kill, (main_thread, signal.SIGINT))
     timer.daemon = True
-    with suppress(RuntimeError):  # The interpreter is exiting anyway.
+    try:
         timer.start()
+    except KeyboardInterrupt:  # On a busy host, the timer can fire before start() returns.
+        _interrupt_again()
+    except RuntimeError:
+        return  # The interpreter is exiting anyway.
 
 
 def _is_from_half_built_object(error: BaseException | None) -> bool:

@@ -9,7 +9,7 @@ from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
 
 COMMAND = """
-import http.client, signal, socket, sys, time
+import http.client, signal, sys, threading, time
 from unittest import mock
 from novacron.cli import main
 
@@ -27,6 +27,14 @@ def wait_after(finalizer, seconds):
         return getresponse(connection)
     return mock.patch.object(http.client.HTTPConnection, "getresponse", respond)
 
+def stall_first_thread_start():
+    start, stalls = threading.Timer.start, [60]
+    def start_and_stall(timer):
+        start(timer)
+        if stalls:
+            time.sleep(stalls.pop())
+    return mock.patch.object(threading.Timer, "start", start_and_stall)
+
 with {moment}:
     sys.exit(main())
 """
@@ -35,6 +43,7 @@ MOMENTS = {
     "while the arguments are parsed": 'mock.patch("argparse.ArgumentParser.parse_args", ctrl_c)',
     "in the constructor of a response": 'mock.patch("socket.socket.makefile", ctrl_c)',
     "in a finalizer": "wait_after(ctrl_c, seconds=60)",
+    "in a finalizer on a busy host": "wait_after(ctrl_c, seconds=60), stall_first_thread_start()",
 }
 
 
