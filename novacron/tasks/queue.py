@@ -274,10 +274,14 @@ class Tasks(TaskTable):
         """Return whether :meth:`run` has yet to deal with a task, so that a cancellation would wait."""
         return not self._started.is_set() or id in self._recovering
 
-    async def wait_recovered(self) -> None:
-        """Wait until :meth:`run` has tried to roll back every interrupted task."""
+    async def wait_started(self) -> None:
+        """Wait until :meth:`run` starts new tasks. Slow rollbacks may still be running."""
         await self._started.wait()
-        for done in list(self._recovering.values()):
+
+    async def wait_recovered(self, id: str) -> None:
+        """Wait until :meth:`run` has tried to roll a task back, if it was interrupted."""
+        await self._started.wait()
+        if (done := self._recovering.get(id)) is not None:
             await done.wait()
 
     async def _recover(self, entry: TaskEntry, earlier: Sequence[trio.Event]) -> None:
@@ -315,9 +319,7 @@ class Tasks(TaskTable):
         """Cancel a task and await its rollback, or abandon a failing one. Raises VmConflictError."""
         entry = self._find_task(reference)
         if entry.task.state == "running" and entry.scope is None:
-            await self._started.wait()  # It was interrupted, and is about to be rolled back.
-            if (done := self._recovering.get(entry.task.id)) is not None:
-                await done.wait()
+            await self.wait_recovered(entry.task.id)  # It was interrupted.
             if entry.task.state in ENDED:
                 return entry.view()
         if entry.task.state in ENDED and entry.task.rollback_error:

@@ -93,7 +93,9 @@ class Host:
             }
             parts = parts_of(node, services)
             parts.stop_work = lambda *names: [scopes[name].cancel() for name in names]
-            await parts.agent.started.wait()
+            await parts.tasks.wait_started()
+            for task in parts.tasks.unfinished():
+                await parts.tasks.wait_recovered(task.id)
             yield parts
 
     def _observed(self, kind, scopes):

@@ -235,7 +235,8 @@ async def test_a_waiting_task_of_a_broken_feature_runs_once_that_is_restored(roo
         task = await snapshots.create(TakeSnapshot(vm=web, name="first"), "test")
     fault = Fault("storage")
     async with running_node(root, SETTINGS, components=fault.components) as node:
-        await (await node["vms"].use()).agent.started.wait()
+        await node["vms"].use()
+        await node[Orchestration].host.tasks.wait_started()
         waiting = node[Orchestration].host.tasks.view(task.id)
         assert (waiting["state"], "storage" in waiting["progress"]["text"]) == ("waiting", True)
         stop = await (await node["vms"].use()).commands.stop(StopVm(vm=web), "test")

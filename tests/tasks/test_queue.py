@@ -355,7 +355,7 @@ async def test_a_slow_rollback_at_the_start_blocks_only_what_its_task_holds(tmp_
             assert (await tasks.wait_ended(other.id)).state == "failed"
             assert [task.state for task in tasks.active("db")] == ["running", "waiting"]
             pool_responds.set()
-            await tasks.wait_recovered()
+            await tasks.wait_recovered(hung.id)
             assert (await tasks.wait_ended(hung.id)).state == "failed"
             assert (await tasks.wait_ended(behind.id)).state == "done"
     assert (tmp_path / "db").exists()

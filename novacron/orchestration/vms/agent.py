@@ -57,8 +57,6 @@ class Agent:
         self._tasks = host.tasks
         self._fence = fence
         self.autostart = Autostart(host, settings, fence)
-        self.started = trio.Event()
-        """Set once the interrupted tasks are rolled back, and new ones run."""
         self._out_of_space: dict[str, tuple[float, int]] = {}
         """By VM id: when the VM last ran out of space, and how many times."""
         self.space_controller = Controller(
@@ -81,8 +79,6 @@ class Agent:
         missing = await self.autostart.plan()
         await self._tasks.run(nursery, self._before_task, self._confirm_vm_ownership)
         nursery.start_soon(self.autostart.start_all, missing)
-        await self._tasks.wait_recovered()
-        self.started.set()
 
     async def _before_task(self, task: Task) -> None:
         """Delay *task* until overtaking tasks and automatic starts of its VMs have finished."""

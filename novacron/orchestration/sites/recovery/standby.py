@@ -179,7 +179,7 @@ class Standby:
                 context.cluster.watch(PRIMARIES, lambda id: self._pending([id])),
                 watch_events(host.events, "vm", self._keys_of_event),
             ],
-            after=self._vms.agent.started.wait,
+            after=host.tasks.wait_started,
             workers=UNLIMITED,
             retry=RetryPolicy(delay=2.0, factor=1.5, max_delay=30.0),
             expected=(StateError, NetworkError),

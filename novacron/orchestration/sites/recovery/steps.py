@@ -106,13 +106,10 @@ class Running(Record):
 
 
 class NodeSteps:
-    """*tasks_run* is set once the interrupted tasks are rolled back."""
-
-    def __init__(self, tasks: Tasks, context: NodeContext, tasks_run: trio.Event) -> None:
+    def __init__(self, tasks: Tasks, context: NodeContext) -> None:
         self._tasks = tasks
         self._own = context.own
         self._peers = context.peers
-        self._tasks_run = tasks_run
         self._kinds: dict[str, type[Step]] = {}
         self._paused: dict[str, tuple[dict[str, Any], trio.Event]] = {}
         BEGIN.serve(context.peers, self._begin)
@@ -238,7 +235,7 @@ class NodeSteps:
                 f"this release has no step {request.kind}", remedy="upgrade it", missing="route"
             )
         step = self._kinds[request.kind].model_validate(request.arguments)
-        await self._tasks_run.wait()
+        await self._wait_for_rollbacks(step.vm)
         for other in self._tasks.active(step.vm):
             if other.kind == step.KIND and other.arguments["parent"]["task"] == step.parent.task:
                 await self._cancel(other.id)  # of the parent's interrupted attempt
@@ -252,6 +249,13 @@ class NodeSteps:
         with acting_for(request.caller, request.requester):
             task = await self._tasks.enqueue(step, step.name, caller=request.caller, holds=holds)
         return OfTask(task=task.id)
+
+    async def _wait_for_rollbacks(self, vm: VmId) -> None:
+        """Wait for the interrupted tasks of *vm*. Those of others may hang in their pool."""
+        await self._tasks.wait_started()
+        for task in self._tasks.unfinished():
+            if vm in task.holds or (task.kind in self._kinds and task.arguments["vm"] == vm):
+                await self._tasks.wait_recovered(task.id)
 
     async def _watch(self, node: str, request: OfTask) -> StepState:
         if not self._tasks.has(request.task):

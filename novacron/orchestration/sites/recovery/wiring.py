@@ -54,7 +54,7 @@ class RecoveryServices(FeatureServices):
     ) -> None:
         overflow = Overflow(host.tasks, nodes, migration.source)
         sites, primaries = copies.sites, Primaries(context.cluster)
-        steps = NodeSteps(host.tasks, context, vms.agent.started)
+        steps = NodeSteps(host.tasks, context)
         self.hearing = Hearing(primaries, sites)
         protection.sender.on_superseded.append(self._ask_again)
         self.hearing.on_return.append(protection.sender.retry)

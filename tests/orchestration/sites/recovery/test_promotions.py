@@ -18,7 +18,10 @@ from novacron.orchestration.sites.copies.records import COPIES
 from novacron.orchestration.sites.protection.records import PROTECTIONS
 from novacron.orchestration.sites.protection.sender import Sender
 from novacron.orchestration.sites.recovery import hearing, inspection, messages
+from novacron.orchestration.storage.snapshots import RemoveFile, Snapshots
 from novacron.orchestration.vms.component import Vms
+from novacron.tasks import queue
+from novacron.tasks.record import Task, Undo
 from novacron.units import MIB
 from novacron.vm.errors import VmUnavailableError
 from tests.orchestration.sites.paired import site_nodes
@@ -119,6 +122,27 @@ async def test_a_promotion_leaves_deleted_vms_out_unless_they_are_named(tmp_path
         await until(lambda: has_left(dr, "web"))
         await done(dr, PROMOTE, all=True)
         assert set(host(dr).inventory.vms) == {mailer}
+
+
+async def test_a_promotion_does_not_wait_for_the_hung_rollback_of_another_vm(tmp_path, monkeypatch):
+    async def hang(snapshots, step):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(queue, "START_WAIT_SECONDS", 0)
+    monkeypatch.setattr(Snapshots, "_remove_saved_file", hang)
+    async with all_paired(tmp_path, "main", "dr") as (main, dr):
+        web, local = await create(main, "web"), await create(dr, "local")
+        await copy_to(main, "dr", "web")
+        await lose(main, dr)
+        step = Undo(kind=RemoveFile.KIND, arguments={"pool": "default", "file": "old"})
+        interrupted = {"state": "running", "undo": (step,), "holds": (local,)}
+        hung = Task(kind="vm.snapshot", subject="local", arguments={}, **interrupted)
+        await host(dr).tasks._add_task(hung)
+        await dr.stop()
+        await dr.start()
+
+        assert states(await done(dr, PROMOTE, all=True)) == {web: "stopped"}
+        assert host(dr).tasks.awaits_recovery(hung.id)
 
 
 async def test_a_third_site_promotes_only_what_no_partner_has(tmp_path):
