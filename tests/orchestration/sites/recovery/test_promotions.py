@@ -10,14 +10,18 @@ from unittest.mock import patch
 
 import pytest
 import trio
+import trio.testing
 
 from novacron.cli.task_progress import task_error
+from novacron.files.stored import new_id
 from novacron.orchestration.backups.records import SCHEDULES, Schedule
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.sites.copies.records import COPIES
 from novacron.orchestration.sites.protection.records import PROTECTIONS
 from novacron.orchestration.sites.protection.sender import Sender
 from novacron.orchestration.sites.recovery import hearing, inspection, messages
+from novacron.orchestration.sites.recovery.inspection import TrialStep
+from novacron.orchestration.sites.recovery.steps import NodeSteps, Parent
 from novacron.orchestration.storage.snapshots import RemoveFile, Snapshots
 from novacron.orchestration.vms.component import Vms
 from novacron.tasks import queue
@@ -87,6 +91,18 @@ async def lose(node, *partners):
     await until(lambda: not any(one.reaches(node.name) for one in partners))
 
 
+async def restart_during(node, kind, vm, arguments):
+    """Restart *node* during a task of *vm*, whose rollback removes a snapshot's file."""
+    step = Undo(kind=RemoveFile.KIND, arguments={"pool": "default", "file": "old"})
+    running = Task(
+        kind=kind, subject="vm", arguments=arguments, state="running", undo=(step,), holds=(vm,)
+    )
+    await host(node).tasks._add_task(running)
+    await node.stop()
+    await node.start()
+    return running
+
+
 def states(result):
     return {vm["id"]: vm["state"] for vm in result["vms"]}
 
@@ -134,12 +150,7 @@ async def test_a_promotion_does_not_wait_for_the_hung_rollback_of_another_vm(tmp
         web, local = await create(main, "web"), await create(dr, "local")
         await copy_to(main, "dr", "web")
         await lose(main, dr)
-        step = Undo(kind=RemoveFile.KIND, arguments={"pool": "default", "file": "old"})
-        interrupted = {"state": "running", "undo": (step,), "holds": (local,)}
-        hung = Task(kind="vm.snapshot", subject="local", arguments={}, **interrupted)
-        await host(dr).tasks._add_task(hung)
-        await dr.stop()
-        await dr.start()
+        hung = await restart_during(dr, "vm.snapshot", local, {})
 
         assert states(await done(dr, PROMOTE, all=True)) == {web: "stopped"}
         assert host(dr).tasks.awaits_recovery(hung.id)
@@ -285,3 +296,33 @@ async def test_a_vm_leaves_without_a_copy_and_returns_to_its_pools(way, tmp_path
         assert pools_of(dr, "files") == {"root": "local", "data": "local"}
         await move(dr, main)
         assert pools_of(main, "files") == {"root": "local", "data": "bulk"}
+
+
+async def test_a_promotion_waits_for_the_rollback_of_an_interrupted_test(tmp_path, monkeypatch):
+    """The test's VM has another id, but holds the MACs of the VM that is promoted."""
+    order = []
+
+    async def undo_after_a_step_has_asked(snapshots, step):
+        await until(lambda: order)
+        await trio.testing.wait_all_tasks_blocked()
+        order.append("rolled back")
+
+    async def wait_for_rollbacks(steps, vm, wait=NodeSteps._wait_for_rollbacks):
+        order.append("asked")
+        await wait(steps, vm)
+        order.append("begun")
+
+    monkeypatch.setattr(queue, "START_WAIT_SECONDS", 0)
+    monkeypatch.setattr(Snapshots, "_remove_saved_file", undo_after_a_step_has_asked)
+    monkeypatch.setattr(NodeSteps, "_wait_for_rollbacks", wait_for_rollbacks)
+    async with all_paired(tmp_path, "main", "dr") as (main, dr):
+        web = await create(main, "web")
+        await copy_to(main, "dr", "web")
+        await lose(main, dr)
+        [key], parent = view(dr, COPIES), Parent(node="dr", task="test")
+        copy = {"key": key, "round": "", "networks": {}, "timeout_seconds": 60}
+        trial = TrialStep(vm=new_id(), name="web", parent=parent, **copy)
+        await restart_during(dr, TrialStep.KIND, trial.vm, trial.model_dump(mode="json"))
+
+        assert states(await done(dr, PROMOTE, all=True)) == {web: "stopped"}
+        assert order[:3] == ["asked", "rolled back", "begun"]
