@@ -11,7 +11,7 @@
 #include <stdint.h>
 
 __asm__(".section .boot, \"ax\"\n"
-        "xor %ax, %ax; mov %ax, %ds; mov %ax, %es; mov %ax, %ss; mov $0xf000, %esp\n"
+        "xor %ax, %ax; mov %ax, %ds; mov %ax, %es; mov %ax, %ss; mov $0x7c00, %esp\n"
         "mov $0x020f, %ax; mov $0x7e00, %bx; mov $2, %cx; mov $0x80, %dx; int $0x13\n"
         "ljmp $0, $run\n"
         ".org 510; .word 0xaa55; .text");
@@ -20,24 +20,23 @@ enum { READ = 0x0201, WRITE = 0x0301, DATA_SECTOR = 32, SERIAL = 0x3f8, TICKS_PE
 enum { ACPI_STATUS = 0x600, ACPI_ENABLE = 0x602, ACPI_CONTROL = 0x604 };
 enum { POWER_BUTTON = 0x100, POWER_OFF = 0x2000 };
 /* The registers of a legacy virtio-net device, and the layout of its frames. */
-enum { QUEUE_PAGE = 8, QUEUE_SELECT = 14, QUEUE_NOTIFY = 16, STATUS = 18, MAC = 20 };
-enum { RECEIVE, SEND, RING = 256, HEADER = 10, FRAME = 1600, UDP_PAYLOAD = 42 };
+enum { QUEUE_PAGE = 8, QUEUE_SIZE = 12, QUEUE_SELECT = 14, QUEUE_NOTIFY = 16 };
+enum { STATUS = 18, MAC = 20, PAGE = 4096 };
+enum { RECEIVE, SEND, HEADER = 10, FRAME = 1600, UDP_PAYLOAD = 42 };
 
-struct queue {
-    struct {
+/* The device chooses a queue's size. The first has room for 1,024 entries, and the second for 256.
+ * What the guest reads of them lies in the 64 KiB that real mode reaches. */
+static struct queue {
+    volatile struct {
         uint32_t address, high, length;
         uint16_t flags, next;
-    } buffers[RING];
-    uint16_t flags, offered, ring[RING];
-    _Alignas(4096) uint16_t used_flags;
-    uint16_t used;
-};
-
-static volatile struct queue *const queues = (void *)0x1000;
+    } *buffers;
+    volatile uint16_t *offered, *used;
+} queues[] = {{.buffers = (void *)0xa000}, {.buffers = (void *)0x1000}};
 static volatile struct {
     uint32_t number, writer;
-} *const sector = (void *)0xa000;
-static volatile uint8_t *const frame = (uint8_t *)0xb000 + HEADER;
+} *const sector = (void *)0x4000;
+static volatile uint8_t *const frame = (uint8_t *)0x5000 + HEADER;
 static uint32_t number, identity;
 static uint16_t nic;
 
@@ -84,11 +83,11 @@ static void say(char mark)
 /* Both queues use the one buffer, in turn. */
 static void offer(int which, uint32_t length)
 {
-    volatile struct queue *queue = &queues[which];
+    struct queue *queue = &queues[which];
     queue->buffers[0].address = (uint32_t)frame - HEADER;
     queue->buffers[0].length = HEADER + length;
     queue->buffers[0].flags = which == RECEIVE ? 2 : 0;
-    queue->offered++;
+    ++*queue->offered;
     OUT(uint16_t, nic + QUEUE_NOTIFY, which);
 }
 
@@ -104,13 +103,17 @@ static uint16_t start_device(int slot, int queue_count)
     uint16_t port = pci(slot, 0x10) & ~3;
     uint32_t command = pci(slot, 4);
     OUT(uint16_t, 0xcfc, command | 0x405); /* ports, DMA, and no interrupts */
-    for (uint32_t byte = 0; byte < 2 * sizeof *queues; byte++)
-        ((volatile uint8_t *)queues)[byte] = 0;
     OUT(uint8_t, port + STATUS, 0);
     OUT(uint8_t, port + STATUS, 3);
     for (int which = 0; which < queue_count; which++) {
         OUT(uint16_t, port + QUEUE_SELECT, which);
-        OUT(uint32_t, port + QUEUE_PAGE, (uint32_t)&queues[which] >> 12);
+        struct queue *queue = &queues[which];
+        volatile uint16_t *ring = (void *)(queue->buffers + IN(uint16_t, port + QUEUE_SIZE));
+        queue->offered = ring + 1;
+        queue->used = ring + PAGE / 2 + 1;
+        for (volatile uint16_t *word = (void *)queue->buffers; word <= queue->used; word++)
+            *word = 0;
+        OUT(uint32_t, port + QUEUE_PAGE, (uint32_t)queue->buffers / PAGE);
     }
     OUT(uint8_t, port + STATUS, 7);
     return port;
@@ -166,11 +169,11 @@ static uint32_t answer(void)
 
 static void serve(void)
 {
-    while (nic && queues[RECEIVE].used == queues[RECEIVE].offered) {
+    while (nic && *queues[RECEIVE].used == *queues[RECEIVE].offered) {
         uint32_t length = answer();
         if (length)
             offer(SEND, length);
-        while (queues[SEND].used != queues[SEND].offered)
+        while (*queues[SEND].used != *queues[SEND].offered)
             tick();
         offer(RECEIVE, FRAME);
     }

@@ -20,7 +20,7 @@ enum { FROM_DISK, TO_DISK, CHAINED = 1, DEVICE_WRITES = 2 };
 
 /* The emulator checks no segment limits, so real mode reaches all memory. */
 static volatile uint32_t *const buffer = (void *)0x1000000;
-static uint32_t *const crc_table = (void *)0xc000;
+static uint32_t *const crc_table = (void *)0x6000;
 static uint16_t drive;
 
 /* The BIOS reads in small pieces and spins for each, which costs more than the nodes do. */
@@ -48,9 +48,9 @@ static void transfer(uint32_t way, uint32_t first, volatile void *data, uint32_t
         queues->buffers[part].flags = parts[part][2];
         queues->buffers[part].next = part + 1;
     }
-    queues->offered++;
+    ++*queues->offered;
     OUT(uint16_t, drive + QUEUE_NOTIFY, 0);
-    while (queues->used != queues->offered || status)
+    while (*queues->used != *queues->offered || status)
         tick();
 }
 
