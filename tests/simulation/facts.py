@@ -79,6 +79,12 @@ def is_arriving(host, vm_id):
     return has_record(host, vm_id) and host.boot.parts.inventory.vms[vm_id].is_arriving
 
 
+def handed_to(host, vm_id):
+    """Return the destination of a migration from *host* that is past its hand-over, or None."""
+    move = host.boot.parts.inventory.vms[vm_id].move if has_record(host, vm_id) else None
+    return host.world.host(move.node) if move and move.is_leaving else None
+
+
 def holder_of(world, vm_id):
     """Return the host whose node has the VM, unless a second one has it too."""
     holders = [host for host in world.hosts if has_record(host, vm_id)]

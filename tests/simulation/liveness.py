@@ -221,6 +221,8 @@ class Liveness:
             return Wait(NO_HOST, has_end=False)
         if any(now < at + PLANNED_STOP_SECONDS for at, _ in self._stops_of_holders(vm, seen)):
             return Wait("planned_stop", has_end=False)
+        if self._awaits_lost_destination(vm):
+            return Wait("task", has_end=False)
         if (at_fault := self._wait_for_host_fault(vm, seen)) not in (None, CANCELLATION):
             return at_fault
         if self._awaits_second_restart(vm):
@@ -241,6 +243,14 @@ class Liveness:
             owner = seen.owner or seen.host
             return host is owner or (seen.sender is owner and host.name == seen.holder)
         return host is seen.host or host not in self._workload.cordoned
+
+    def _awaits_lost_destination(self, vm):
+        """A migration has copied the disks, and its destination has committed. It may run the VM."""
+        world = self._world
+        if not vm.has_replica or world.voters.entries(f"{OWNER_PREFIX}{vm.id}"):
+            return False
+        destinations = (facts.handed_to(host, vm.id) for host in self._in_touch)
+        return any(one and one not in self._in_touch for one in destinations)
 
     def _stops_of_holders(self, vm, seen):
         """A node may have stopped with the VM before its guest has run there."""

@@ -19,6 +19,7 @@ from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.qemu_host import create
 from tests.sampling import share
 from tests.simulation import facts
+from tests.simulation.calls import list_vms
 from tests.simulation.qemu.test_in_cluster import check_writes_go_on, migrate, protected_vm
 from tests.simulation.world import simulate
 
@@ -188,5 +189,35 @@ def test_a_source_that_watches_the_owners_can_take_its_former_vm_over():
         destination.power_off()
         await trio.sleep(150)
         await check_writes_go_on(world, vm, source)
+
+    simulate(scenario, seed=1)
+
+
+def test_a_vm_that_waits_for_a_lost_destination_says_so_and_resumes_when_that_returns():
+    """The destination has the only current disks if it has run the guest, which the source cannot tell."""
+
+    async def scenario(world):
+        vm, source, destination = await pause_in_migration(world, "replica")
+
+        def lose_destination_at_its_commit(event):
+            changes = event.facts["changes"] if event.kind == "commit" else ()
+            if any(one.key == OWNER_PREFIX + vm.id and not one.value for one in changes):
+                world.links.isolate(destination)
+
+        world.trace.listeners.append(lose_destination_at_its_commit)
+        await trio.sleep(200)
+        assert not facts.guest_hosts(world, vm.id)
+        [shown] = await list_vms(world.hosts[2])
+        assert shown["failover_wait"]["kind"] == "task"
+        assert destination.name in shown["failover_wait"]["what"]
+        assert f"{destination.name} has not confirmed" in shown["why"]
+        assert "vm.settle" in shown["why"]
+        assert shown["exposed"] == f"a migration has handed the VM over to {destination.name}"
+
+        world.trace.listeners.remove(lose_destination_at_its_commit)
+        await heal(world)
+        await trio.sleep(40)
+        await check_writes_go_on(world, vm, source)
+        assert "failover_wait" not in facts.shown_on(source, vm.id)
 
     simulate(scenario, seed=1)

@@ -42,6 +42,7 @@ FAILED = [
     Plan(seed=955671757, faults=10, nodes=3),
     Plan(seed=610590183, faults=10, nodes=3),
     Plan(seed=614760944, faults=10, nodes=7),
+    Plan(seed=49263235, faults=10, nodes=5),
 ]
 """Add the plan of each seed that has failed, as its command gives it. A change of the product gives a
 seed another story, so also write the order of events down in ``test_findings.py``."""

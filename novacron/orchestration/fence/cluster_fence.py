@@ -198,6 +198,8 @@ class ClusterFence:
             return why
         if why := self.too_large.get(vm.id, ""):
             return why
+        if vm.move is not None and vm.move.is_leaving and vm.id not in self.marked:
+            return f"a migration has handed the VM over to {vm.move.node_name}"
         holder = self._replication.holder(vm.id) if vm.replicate_seconds else None
         if holder == "":
             return "no other node has a replica of the VM yet"

@@ -37,11 +37,16 @@ class Wait(Record):
     """When it ends at the latest, in seconds since the epoch; None if only an event ends it."""
     task: str = ""
     """The kind of the task that keeps the VM on a host with a fault."""
+    destination: str = ""
+    """The node to which a migration has handed the VM over, and which has not confirmed that."""
 
     def to_json(self) -> responses.FailoverWait:
         what, ends = WAITS[self.kind]
         if self.task:
             what, ends = f"its task {self.task}", "that task ends, or its host has recovered"
+        if self.destination:
+            what = f"{self.destination} to confirm its migration"
+            ends = f"{self.destination} returns, or you cancel the task vm.settle"
         # In whole seconds, or the VM's entry would differ in every list.
         until = None if self.until is None else float(math.ceil(self.until))
         return {"kind": self.kind, "what": what, "until": until, "ends": ends}

@@ -29,6 +29,7 @@ from novacron.orchestration.vms.scheduling import CpuScheduling
 from novacron.orchestration.vms.secure_boot import describe_secure_boot
 from novacron.orchestration.vms.stored_summaries import StoredSummaries
 from novacron.orchestration.vms.views import (
+    add_unconfirmed_migration,
     details,
     images_view,
     live_import_view,
@@ -186,7 +187,9 @@ class VmService:
                 shown["failover_wait"] = wait.to_json()
         shown["node"] = self._node_name
         shown["pending_rollback"] = describe_pending(pending) if pending else ""
-        shown["exposed"] = self._fence.exposed(vm) or self._admission.releases.why_exposed(vm)
+        exposed = self._fence.exposed(vm)
+        shown["exposed"] = exposed or self._admission.releases.why_exposed(vm)
+        add_unconfirmed_migration(shown, vm, busy, suspends_failover=bool(exposed))
         shown["replica"] = self._fence.replica(vm)
         if (fencing := self._fence.fencing_of(vm)) is not None:
             shown["fence"], shown["fence_seconds"] = fencing.kind, fencing.seconds

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Never, cast
 
+from novacron.orchestration.host.failover_waits import Wait
 from novacron.orchestration.host.hooks import LiveRestores
 from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.host.run_state import RunState
@@ -133,6 +134,22 @@ def with_run_state(
         if running.memory_bytes != vm.memory_bytes:
             shown["running_memory_bytes"] = running.memory_bytes
     return shown
+
+
+def add_unconfirmed_migration(
+    shown: responses.VmSummary, vm: Vm, busy: str, *, suspends_failover: bool
+) -> None:
+    """Say why *vm* stays down, if a migration was interrupted after its hand-over."""
+    move = vm.move
+    if move is None or not move.is_leaving or not busy or holding_of(busy).effect != "settle":
+        return
+    why = (
+        f"{move.node_name} has not confirmed the migration, and may be running the VM. "
+        f"If that host is off for good, cancel the task {busy} to resume the VM here"
+    )
+    shown["why"] = "; ".join(filter(None, (shown["why"], why)))
+    if suspends_failover:
+        shown["failover_wait"] = Wait("task", destination=move.node_name).to_json()
 
 
 def details(
