@@ -193,18 +193,24 @@ def test_a_source_that_watches_the_owners_can_take_its_former_vm_over():
     simulate(scenario, seed=1)
 
 
+def isolate_at_commit(world, vm, host):
+    """Isolate *host* when the VM's owner key next changes, before any node has heard of that."""
+    victims = [host]
+
+    def strike(event):
+        changes = event.facts["changes"] if event.kind == "commit" else ()
+        if victims and any(one.key == OWNER_PREFIX + vm.id for one in changes):
+            world.links.isolate(victims.pop())
+
+    world.trace.listeners.append(strike)
+
+
 def test_a_vm_that_waits_for_a_lost_destination_says_so_and_resumes_when_that_returns():
     """The destination has the only current disks if it has run the guest, which the source cannot tell."""
 
     async def scenario(world):
         vm, source, destination = await pause_in_migration(world, "replica")
-
-        def lose_destination_at_its_commit(event):
-            changes = event.facts["changes"] if event.kind == "commit" else ()
-            if any(one.key == OWNER_PREFIX + vm.id and not one.value for one in changes):
-                world.links.isolate(destination)
-
-        world.trace.listeners.append(lose_destination_at_its_commit)
+        isolate_at_commit(world, vm, destination)
         await trio.sleep(200)
         assert not facts.guest_hosts(world, vm.id)
         [shown] = await list_vms(world.hosts[2])
@@ -214,10 +220,25 @@ def test_a_vm_that_waits_for_a_lost_destination_says_so_and_resumes_when_that_re
         assert "vm.settle" in shown["why"]
         assert shown["exposed"] == f"a migration has handed the VM over to {destination.name}"
 
-        world.trace.listeners.remove(lose_destination_at_its_commit)
         await heal(world)
         await trio.sleep(40)
         await check_writes_go_on(world, vm, source)
         assert "failover_wait" not in facts.shown_on(source, vm.id)
+
+    simulate(scenario, seed=1)
+
+
+def test_a_source_without_a_quorum_does_not_advise_to_cancel_the_settlement():
+    """That would change nothing while the voters have yet to decide the hand-over."""
+
+    async def scenario(world):
+        vm, source, _ = await pause_in_migration(world, "shared")
+        inventory = source.boot.parts.inventory.vms
+        isolate_at_commit(world, vm, source)
+        await trio.sleep(30)
+        assert inventory[vm.id].is_leaving
+        shown = facts.shown_on(source, vm.id)
+        assert shown["why"].endswith("A quorum decides that")
+        assert "failover_wait" not in shown
 
     simulate(scenario, seed=1)

@@ -214,6 +214,9 @@ class ClusterFence:
     def fencing_of(self, vm: Vm) -> FenceVerdict | None:
         return self.guards.fencing_of(vm)
 
+    def is_marked(self, id: VmId) -> bool:
+        return id in self.marked
+
     def doubt(self, id: str) -> str:
         """Return why this node cannot tell whether it still owns the VM, or an empty string."""
         if id not in self.marked or (self.engine is not None and self.engine.has_lease()):

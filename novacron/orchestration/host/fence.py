@@ -249,6 +249,10 @@ class Fence:
         """Return the warning for an operator who gives *vm* fail-over in a pool without a fence."""
         return [fencing.risk] if (fencing := self.fencing_of(vm)) and fencing.risk else []
 
+    def is_open_to_takeover(self, id: VmId) -> bool:
+        """Return whether the voters, and not only this node, decide who may run the VM."""
+        return (leases := self._hook.loaded) is not None and leases.is_marked(id)
+
     def doubt(self, vm: Vm) -> str:
         """Return why *vm*, which does not run here, may run on another node, or an empty string."""
         ownership = self._hooks.ownership.loaded

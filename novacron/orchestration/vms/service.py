@@ -40,6 +40,7 @@ from novacron.orchestration.vms.views import (
 from novacron.pacing import clock, stalls
 from novacron.parsing.project_names import name_beside
 from novacron.tasks import conditions
+from novacron.tasks.kinds import holding_of
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
 from novacron.units import VmId
@@ -187,9 +188,10 @@ class VmService:
                 shown["failover_wait"] = wait.to_json()
         shown["node"] = self._node_name
         shown["pending_rollback"] = describe_pending(pending) if pending else ""
-        exposed = self._fence.exposed(vm)
-        shown["exposed"] = exposed or self._admission.releases.why_exposed(vm)
-        add_unconfirmed_migration(shown, vm, busy, suspends_failover=bool(exposed))
+        shown["exposed"] = self._fence.exposed(vm) or self._admission.releases.why_exposed(vm)
+        if vm.move and vm.is_leaving and busy and holding_of(busy).effect == "settle":
+            voters_decide = self._fence.is_open_to_takeover(vm.id)
+            add_unconfirmed_migration(shown, vm, vm.move, voters_decide=voters_decide)
         shown["replica"] = self._fence.replica(vm)
         if (fencing := self._fence.fencing_of(vm)) is not None:
             shown["fence"], shown["fence_seconds"] = fencing.kind, fencing.seconds

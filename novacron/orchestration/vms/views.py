@@ -25,7 +25,7 @@ from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.cpu_flags import flags_of
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import QEMU_NIC_RING, SETTINGS
-from novacron.vm.spec import BackupChain, Disk, Image, Nic, Publish, SourceExport, Vm
+from novacron.vm.spec import BackupChain, Disk, Image, Move, Nic, Publish, SourceExport, Vm
 from novacron.vm.storage.backup_chains import halted_remedy, imported_disks, restoring_disks
 
 if TYPE_CHECKING:
@@ -137,19 +137,17 @@ def with_run_state(
 
 
 def add_unconfirmed_migration(
-    shown: responses.VmSummary, vm: Vm, busy: str, *, suspends_failover: bool
+    shown: responses.VmSummary, vm: Vm, move: Move, *, voters_decide: bool
 ) -> None:
-    """Say why *vm* stays down, if a migration was interrupted after its hand-over."""
-    move = vm.move
-    if move is None or not move.is_leaving or not busy or holding_of(busy).effect != "settle":
-        return
-    why = (
-        f"{move.node_name} has not confirmed the migration, and may be running the VM. "
-        f"If that host is off for good, cancel the task {busy} to resume the VM here"
-    )
+    """Say why *vm* stays down after a migration that was interrupted past its hand-over."""
+    why = f"{move.node_name} has not confirmed the migration, and may be running the VM"
+    if voters_decide:
+        why += ". A quorum decides that"
+    elif not move.site:  # At another site, the VM may have failed over from that node.
+        why += ". If that host is off for good, cancel the task vm.settle to keep the VM here"
+        if vm.on_node_loss == "restart" and vm.wanted == "running":
+            shown["failover_wait"] = Wait("task", destination=move.node_name).to_json()
     shown["why"] = "; ".join(filter(None, (shown["why"], why)))
-    if suspends_failover:
-        shown["failover_wait"] = Wait("task", destination=move.node_name).to_json()
 
 
 def details(

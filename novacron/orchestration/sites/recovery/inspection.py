@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections import Counter, defaultdict
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from pydantic import Field
 
@@ -69,6 +69,7 @@ class TrialStep(Step):
             despite_rollback=False,
         ),
     )
+    BORROWS_MACS: ClassVar[bool] = True
     key: str
     round: str
     networks: dict[str, str]

@@ -96,8 +96,9 @@ class Retirement:
         if vm.id in self._primaries.unsaved:
             return
         for other in host.tasks.active(vm.id):
+            await host.tasks.wait_recovered(other.id)  # Or it would resume after its rollback.
+        for other in host.tasks.active(vm.id):
             if other.kind != RetireTask.KIND:
-                await host.tasks.wait_recovered(other.id)  # Or it would resume after its rollback.
                 with contextlib.suppress(NovaCronError), trio.move_on_after(CANCEL_SECONDS):
                     await host.tasks.cancel(other.id)
         task = await host.tasks.enqueue(RetireTask(id=vm.id), vm.name, holds=[vm.id])

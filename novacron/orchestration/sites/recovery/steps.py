@@ -40,6 +40,8 @@ class Parent(Stored):
 
 class Step(TaskArguments):
     ENDS_WITH_PARENT: ClassVar[bool] = True
+    BORROWS_MACS: ClassVar[bool] = False
+    """Whether its VM has the MACs of another, which a promotion would find taken."""
     vm: VmId
     name: str
     parent: Parent
@@ -251,13 +253,11 @@ class NodeSteps:
         return OfTask(task=task.id)
 
     async def _wait_for_rollbacks(self, vm: VmId) -> None:
-        """Wait for the interrupted tasks of *vm*, but not for those that hang in another VM's pool.
-
-        Every interrupted step counts, because a test holds the MACs of *vm* under another id.
-        """
+        """Wait for the interrupted tasks of *vm*. Those of other VMs may hang in their pool."""
         await self._tasks.wait_started()
         for task in self._tasks.unfinished():
-            if vm in task.holds or task.kind in self._kinds:
+            kind = self._kinds.get(task.kind)
+            if vm in task.holds or (kind and (kind.BORROWS_MACS or task.arguments["vm"] == vm)):
                 await self._tasks.wait_recovered(task.id)
 
     async def _watch(self, node: str, request: OfTask) -> StepState:
