@@ -23,14 +23,14 @@ async def stored(parts):
 async def test_a_tpm_moves_to_ceph_migrates_and_is_restored_there(pair, ceph):
     a, b = pair
     await boot(a, "db", tpm=True)
-    await shell(a, store("1st!"), "db")
+    assert await shell(a, store("1st!"), "db") == "1st!"
     await move(a, "fast")
     await snapshot(a, "first", memory=False)
-    await shell(a, store("2nd!"), "db")
+    assert await shell(a, store("2nd!"), "db") == "2nd!"
     await migrate(a, "b")
     assert await stored(b) == "2nd!"
     await store_and_wait(b, "3rd!")
-    await shell(b, store("4th!"), "db")
+    assert await shell(b, store("4th!"), "db") == "4th!"
     await do(b, b.migration.migrate, MigrateVm(vm="db", to="a", offline=True))
     assert await stored(a) == "4th!"
     await do(a, a.snapshots.restore, RestoreSnapshot(vm="db", snapshot="first"))
@@ -45,7 +45,7 @@ async def test_a_tpm_in_a_shared_pool_migrates_and_fails_over(new_data_directory
         for name, path in zip(("kernel", "initrd"), build(print), strict=True):
             await bring(a, name, path, pool="team")
         vm = await boot(a, "db", tpm=True, pool="team", on_node_loss="restart")
-        await shell(a, store("1st!"), "db")
+        assert await shell(a, store("1st!"), "db") == "1st!"
         await migrate(a, "b")
         assert await stored(b) == "1st!"
         await until(lambda: not b.fence.exposed(vm_named(b.inventory, "db")), "sharing it")

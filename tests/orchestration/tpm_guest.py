@@ -1,4 +1,8 @@
-"""Shell lines with which the small guest keeps four characters in its TPM's non-volatile memory."""
+"""Shell lines with which the small guest keeps four characters in its TPM's non-volatile memory.
+
+They are kept as the lockout interval. An NV index needs the owner hierarchy, which SeaBIOS disables
+until the next boot if the TPM misses one of its timeouts, as it does on a busy machine.
+"""
 
 import trio
 
@@ -8,30 +12,35 @@ from tests.orchestration.qemu_host import shell
 from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
-_OWNER, _INDEX = "40000001", "01500016"
+_LOCKOUT, _LOCKOUT_INTERVAL = "4000000a", "00000210"
 _EMPTY_PASSWORD = "00000009 40000009 0000 00 0000"
 
 
-def _command(body: str) -> str:
+def _command(tag: str, body: str) -> str:
     data = bytes.fromhex(body)
-    packet = b"\x80\x02" + (len(data) + 6).to_bytes(4, "big") + data
+    packet = bytes.fromhex(tag) + (len(data) + 6).to_bytes(4, "big") + data
     octal = "".join(f"\\{byte:03o}" for byte in packet)
     # The driver takes a command in one write, and responds on the same descriptor.
-    exchange = "(dd if=/tmp/command >&3; dd count=1 <&3) 3<>/dev/tpm0 2>/dev/null"
-    return f"printf '{octal}' >/tmp/command; {exchange}"
+    exchange = "(dd if=/tmp/command >&3 && dd count=1 <&3) 3<>$1 >/tmp/response"
+    # Linux gives up on a response after as little as 750 ms, also while it probes the TPM. An
+    # error is a response, so only such a timeout repeats the command.
+    probe = "echo MSFT0101:00 >/sys/bus/platform/drivers/tpm_tis/bind"
+    responded = f"set -- /dev/tpm[0-9] && [ -c $1 ] && {exchange} && [ -s /tmp/response ]"
+    wait = f"until {responded}; do {probe}; sleep 1; done 2>/dev/null"
+    return f"printf '{octal}' >/tmp/command; {wait}"
 
 
 READ = (
-    _command(f"0000014e {_OWNER} {_INDEX} {_EMPTY_PASSWORD} 0004 0000")
-    + " | tail -c +17 | head -c 4"
+    _command("8001", f"0000017a 00000006 {_LOCKOUT_INTERVAL} 00000001")
+    + "; tail -c +24 /tmp/response"
 )
+"""TPM2_GetCapability."""
 
 
 def store(word: str) -> str:
-    """TPM2_NV_DefineSpace, which fails harmlessly the second time, TPM2_NV_Write, and READ."""
-    define = f"0000012a {_OWNER} {_EMPTY_PASSWORD} 0000 000e {_INDEX} 000b 00020002 0000 0004"
-    write = f"00000137 {_OWNER} {_INDEX} {_EMPTY_PASSWORD} 0004 {word.encode().hex()} 0000"
-    return f"{_command(define)} >/dev/null; {_command(write)} >/dev/null; {READ}"
+    """TPM2_DictionaryAttackParameters, and READ."""
+    write = f"0000013a {_LOCKOUT} {_EMPTY_PASSWORD} 00000003 {word.encode().hex()} 000003e8"
+    return f"{_command('8002', write)}; {READ}"
 
 
 async def in_pool(parts, name="db") -> bytes:

@@ -105,10 +105,8 @@ void run(void)
     number = sector->number;
     tell('<', sector->writer);
     tell_checksum();
-    if (has_tpm()) {
+    if (has_tpm())
         tell('?', tpm_load());
-        tpm_define();
-    }
     while (!(IN(uint16_t, ACPI_STATUS) & POWER_BUTTON)) {
         sector->number = ++number;
         sector->writer = identity;

@@ -51,11 +51,11 @@ async def test_the_state_is_in_snapshots_copies_and_the_trash(hosts, tmp_path):
     pools = {"tank": str(tmp_path)}
     async with hosts[0].running(pools=pools) as a:
         await boot(a, "db", tpm=True, replicate_seconds=3600)
-        await shell(a, store("1st!"), "db")
+        assert await shell(a, store("1st!"), "db") == "1st!"
         await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="first"))
     async with hosts[0].running(pools=pools) as a, hosts[1].running() as b:
         await answering(a, "db")
-        await shell(a, store("2nd!"), "db")
+        assert await shell(a, store("2nd!"), "db") == "2nd!"
         cloned = await do(a, a.clones.clone, CloneVm(vm="db", name="clone", start=False))
         assert "same keys" in cloned["warning"]
         archive = b"".join([chunk async for chunk in a.exports.send(id_of(a, "db"), "test")])
@@ -64,7 +64,7 @@ async def test_the_state_is_in_snapshots_copies_and_the_trash(hosts, tmp_path):
         await next_round(a)
         await do(b, b.replicas.clone, CloneReplica(replica="db", name="replica"))
         for parts, name in (a, "clone"), (b, "import"), (b, "replica"):
-            assert b"2nd!" in await in_pool(parts, name)
+            assert b"2nd!" in await in_pool(parts, name), name
         await a.vms.edit(EditVm(vm="db", replicate_seconds=0))
 
         await move(a, "tank")
