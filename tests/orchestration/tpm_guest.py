@@ -13,6 +13,7 @@ from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 _LOCKOUT, _LOCKOUT_INTERVAL = "4000000a", "00000210"
+_DEVICE = "/sys/bus/acpi/devices/MSFT0101:00"
 _EMPTY_PASSWORD = "00000009 40000009 0000 00 0000"
 
 
@@ -26,7 +27,8 @@ def _command(tag: str, body: str) -> str:
     # error is a response, so only such a timeout repeats the command.
     probe = "echo MSFT0101:00 >/sys/bus/platform/drivers/tpm_tis/bind"
     responded = f"set -- /dev/tpm[0-9] && [ -c $1 ] && {exchange} && [ -s /tmp/response ]"
-    wait = f"until {responded}; do {probe}; sleep 1; done 2>/dev/null"
+    pause = f"[ -e {_DEVICE} ] || exit 1; {probe}; sleep 1"
+    wait = f"until {responded}; do {pause}; done 2>/dev/null"
     return f"printf '{octal}' >/tmp/command; {wait}"
 
 
