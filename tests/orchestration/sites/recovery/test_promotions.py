@@ -19,7 +19,7 @@ from novacron.orchestration.component import Orchestration
 from novacron.orchestration.sites.copies.records import COPIES
 from novacron.orchestration.sites.protection.records import PROTECTIONS
 from novacron.orchestration.sites.protection.sender import Sender
-from novacron.orchestration.sites.recovery import hearing, inspection, messages
+from novacron.orchestration.sites.recovery import hearing, inspection, messages, standby
 from novacron.orchestration.sites.recovery.inspection import TrialStep
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Parent
 from novacron.orchestration.storage.snapshots import RemoveFile, Snapshots
@@ -326,3 +326,41 @@ async def test_a_promotion_waits_for_the_rollback_of_an_interrupted_test(tmp_pat
 
         assert states(await done(dr, PROMOTE, all=True)) == {web: "stopped"}
         assert order[:3] == ["asked", "rolled back", "begun"]
+
+
+async def test_a_retirement_cancels_a_task_that_would_resume_after_its_rollback(
+    tmp_path, monkeypatch
+):
+    asked = trio.Event()
+
+    async def wait_recovered(tasks, id, wait=queue.Tasks.wait_recovered):
+        asked.set()
+        await wait(tasks, id)
+
+    async def undo_once_asked(snapshots, step):
+        await asked.wait()
+
+    monkeypatch.setattr(queue, "START_WAIT_SECONDS", 0)
+    # A cancellation waits for the rollback too, but gives up on a slow one.
+    monkeypatch.setattr(standby, "CANCEL_SECONDS", 0)
+    monkeypatch.setattr(Snapshots, "_remove_saved_file", undo_once_asked)
+    async with all_paired(tmp_path, "main", "dr") as (main, dr):
+        web = await create(main, "web")
+        await copy_to(main, "dr", "web")
+        step = Undo(kind=RemoveFile.KIND, arguments={"pool": "default", "file": "old"})
+        interrupted = Task(
+            kind="vm.snapshot",
+            subject="web",
+            arguments={},
+            state="running",
+            undo=(step,),
+            holds=(web,),
+            resumes=True,
+        )
+        await host(main).tasks._add_task(interrupted)
+        await lose(main, dr)
+        await done(dr, PROMOTE, all=True)
+        monkeypatch.setattr(queue.Tasks, "wait_recovered", wait_recovered)
+        await main.start()
+        await until(lambda: has_left(main, "web"))
+        assert (await host(main).tasks.wait_ended(interrupted.id)).state == "cancelled"
