@@ -682,5 +682,5 @@ def check_not_handed_over(vm: Vm) -> None:
         raise VmConflictError(
             f"{vm.name} may already be running on {migration.node_name}",
             why="the migration handed the VM over, and the destination has not yet confirmed the result",
-            remedy=f"start {migration.node_name} or restore connectivity, so that this node can query it. If it is permanently lost, cancel the task vm.settle (`novacron task`)",
+            remedy=f"start {migration.node_name} or restore connectivity, so that this node can query it. If it is permanently lost, `novacron vm list` says what ends the wait",
         )

@@ -143,7 +143,9 @@ def add_unconfirmed_migration(
     why = f"{move.node_name} has not confirmed the migration, and may be running the VM"
     if voters_decide:
         why += ". A quorum decides that"
-    elif not move.site:  # At another site, the VM may have failed over from that node.
+    elif move.site:  # The VM may have failed over from that node, which this site cannot see.
+        why += ". If that host is off for good and no other node at its site runs the VM, cancel the task vm.settle to keep the VM here"
+    else:
         why += ". If that host is off for good, cancel the task vm.settle to keep the VM here"
         if vm.on_node_loss == "restart" and vm.wanted == "running":
             shown["failover_wait"] = Wait("task", destination=move.node_name).to_json()

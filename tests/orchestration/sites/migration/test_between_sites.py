@@ -139,7 +139,11 @@ async def test_a_writing_guest_migrates_to_the_other_site_and_back(tmp_path):
         with take, withdraw:
             failed = await task(main, "vms/db/site-migration", site="dr", to="dr-1")
             assert "the link is cut" in failed.error["what"]
-            assert "may already be running" in await main.refused("POST", "vms/db/resume")
+            refusal = await main.refused("POST", "vms/db/resume")
+            assert "may already be running" in refusal
+            # The VM could fail over within that site, so the loss of one host there proves nothing.
+            assert "cancel" not in refusal
+            assert "no other node at its site runs" in (await main.call("GET", "vms/db"))["why"]
         await until(lambda: is_settled(main) and not vm_of(near, "db"))
         await until(lambda: not host(main).tasks.unfinished())
         await check_writes_go_on(main)
