@@ -19,7 +19,7 @@ from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.qemu_host import create
 from tests.sampling import share
 from tests.simulation import facts
-from tests.simulation.calls import list_vms
+from tests.simulation.calls import call, list_vms
 from tests.simulation.qemu.test_in_cluster import check_writes_go_on, migrate, protected_vm
 from tests.simulation.world import simulate
 
@@ -224,6 +224,19 @@ def test_a_vm_that_waits_for_a_lost_destination_says_so_and_resumes_when_that_re
         await trio.sleep(40)
         await check_writes_go_on(world, vm, source)
         assert "failover_wait" not in facts.shown_on(source, vm.id)
+
+    simulate(scenario, seed=1)
+
+
+def test_a_task_that_waits_behind_the_settlement_does_not_hide_it_from_the_list():
+    async def scenario(world):
+        vm, source, destination = await pause_in_migration(world, "replica")
+        isolate_at_commit(world, vm, destination)
+        await trio.sleep(200)
+        await call(source, "vm.stop", vm=vm.id)
+        [shown] = await list_vms(source)
+        assert shown["failover_wait"]["kind"] == "task"
+        assert "vm.settle" in shown["why"]
 
     simulate(scenario, seed=1)
 

@@ -189,13 +189,17 @@ class VmService:
         shown["node"] = self._node_name
         shown["pending_rollback"] = describe_pending(pending) if pending else ""
         shown["exposed"] = self._fence.exposed(vm) or self._admission.releases.why_exposed(vm)
-        if vm.move and vm.is_leaving and busy and holding_of(busy).effect == "settle":
+        if vm.move and vm.is_leaving and self._has_settle_task(vm.id):
             voters_decide = self._fence.is_open_to_takeover(vm.id)
             add_unconfirmed_migration(shown, vm, vm.move, voters_decide=voters_decide)
         shown["replica"] = self._fence.replica(vm)
         if (fencing := self._fence.fencing_of(vm)) is not None:
             shown["fence"], shown["fence_seconds"] = fencing.kind, fencing.seconds
             shown["fence_risk"] = fencing.risk
+
+    def _has_settle_task(self, id: VmId) -> bool:
+        """Return whether any task settles the VM's migration; others, such as a stop, may wait too."""
+        return any(holding_of(task.kind).effect == "settle" for task in self._tasks.active(id))
 
     def plan_delete(self, request: DeleteVm) -> Change:
         vm = self._inventory.get(request.vm)
