@@ -163,7 +163,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanize1024 }}B of memory"
-          description: An idle node uses about 100 MiB, and the cache is bounded by cache.max_bytes.
+          description: An idle node uses about 140 MiB, and the cache is bounded by cache.max_bytes.
           runbook: docs/runbook/alerts.md#resources-are-low
 
       - alert: NovaCronApiErrors
