@@ -654,7 +654,7 @@ async def _shut_down(
     raise VmUnresponsiveError(
         f"{guest.name} did not shut down",
         why=guest.why or f"timed out after {timeout_seconds:g} s",
-        remedy=f"wait and check again, or force it off: novacron vm stop --force {guest.name}",
+        remedy=f"wait and check again, or force it off: novacron vm stop --force {guest.name}, or novacron vm restart --force {guest.name}",
     )
 
 
