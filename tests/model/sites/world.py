@@ -13,7 +13,7 @@ from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Any, TypeVar
 
-from bench.lab.netns import Lab, Namespace, run
+from bench.lab.netns import Lab, run
 from bench.lab.relay import Settings, connect_namespaces
 from tests.ceph import Ceph, ceph_cluster
 from tests.model.cluster.site import RebootingHost
@@ -121,10 +121,6 @@ class Cluster(Site):
         new = self.root / "night.new"
         new.write_text(str(at))
         new.replace(self.root / "night")
-
-    @property
-    def router(self) -> Namespace:
-        return self.router
 
     def now(self) -> float:
         return time.time() + self.hosts[0].skew
