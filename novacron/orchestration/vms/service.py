@@ -40,7 +40,6 @@ from novacron.orchestration.vms.views import (
 from novacron.pacing import clock, stalls
 from novacron.parsing.project_names import name_beside
 from novacron.tasks import conditions
-from novacron.tasks.kinds import holding_of
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
 from novacron.units import VmId
@@ -199,7 +198,7 @@ class VmService:
 
     def _has_settle_task(self, id: VmId) -> bool:
         """Return whether any task settles the VM's migration; others, such as a stop, may wait too."""
-        return any(holding_of(task.kind).effect == "settle" for task in self._tasks.active(id))
+        return any(task.holding.effect == "settle" for task in self._tasks.active(id))
 
     def plan_delete(self, request: DeleteVm) -> Change:
         vm = self._inventory.get(request.vm)
