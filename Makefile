@@ -6,6 +6,8 @@ PYTHON ?= $(shell command -v "python$$(cat .python-version 2>/dev/null || echo 3
 ARGS ?=
 # Options of pytest that, unlike ARGS, choose no tests: make test OPTIONS=--costs=20.
 OPTIONS :=
+# With gate or long, `make test` runs the other tests of that set instead of the quick ones.
+SUITE := quick
 REPOSITORY ?= dist/repository
 # Most tests wait for subprocesses, so run more workers than there are CPUs.
 JOBS ?= $(shell echo $$(($$(nproc) * 2)))
@@ -27,7 +29,7 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Install system packages before the targets that need them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-nfs test-san test-guest test-host test-matrix simulate soak bench lint lint-provider provider format native-test fuzz docs docs-provider manual lock version release wheel wheel-client deb deb-client deb-opentofu deb-test-guest deb-file-reader repository clean
+.PHONY: help run demo install develop run-packages packages test test-long test-release test-qemu10 lab test-lab test-nfs test-san test-host test-matrix simulate bench lint lint-provider provider format native-test fuzz docs docs-provider manual lock version release wheel wheel-client deb deb-client deb-opentofu deb-test-guest deb-file-reader repository clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.14]'
@@ -65,13 +67,13 @@ SPREAD = $(if $(ARGS),--dist worksteal,$(BY_FILE))
 
 # tests/suites.toml says which tests are quick.
 test: packages develop $(VENV)/.stamp-bytecode ## Run the quick tests and a main path of each feature, or all that ARGS names: make test ARGS="tests/boot -k rollback".
-	$(call pytest,--suite quick $(SPREAD))
+	$(call pytest,--suite $(SUITE) $(SPREAD))
 
-test-slow: packages develop $(VENV)/.stamp-bytecode ## Run the tests that make test leaves out.
-	$(call pytest,--suite slow $(SPREAD))
+test-long: ## Run the tests that .ci/run has no time for, QEMU 10, and a few steps of each model (as root).
+	@PYTHON='$(PYTHON)' exec '$(PYTHON)' -m tests.suites.long
 
-test-all: packages develop $(VENV)/.stamp-bytecode ## Run the quick and slow tests together, which is faster than in sequence.
-	$(call pytest,$(BY_FILE))
+test-release: ## Run the lab kernels, models, trials, host matrix, soak and benches (as root). ARGS="lab soak" names parts; ARGS=--list shows what has not passed.
+	@PYTHON='$(PYTHON)' exec '$(PYTHON)' -m tests.suites.release $(ARGS)
 
 test-qemu10: packages develop $(VENV)/.stamp-bytecode ## Run the main paths of disks and migration on Debian 13's QEMU 10, or all that ARGS names.
 	$(call pytest,--suite qemu10 -p tests.qemu_version --dist worksteal,$(BIN)/python -m guest.qemu10)
@@ -96,32 +98,6 @@ test-san: lab ## Test an LVM pool on three guest kernels with iSCSI and multipat
 	@$(install_san)
 	@exec $(BIN)/python -m pytest -v -s -x --durations=0 tests/lab/san/story.py $(ARGS)
 
-test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs, NFS and a SAN in the guest kernel, 4K sectors, and a Debian cloud-init image (as root).
-	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/pci_passthrough.py)
-	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/large_disks.py)
-	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/encrypted_pool.py)
-	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/numa_nodes.py)
-	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/paravirtual_cpu.py)
-	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/networks_on_nodes.py -s)
-	@$(if $(ARGS),,$(install_nfs))
-	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_clients.py)
-	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_late_writes.py)
-	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_lost_locks.py)
-	@$(if $(ARGS),,$(MAKE) test-nfs)
-	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_launcher.py)
-	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/host_watchdog.py)
-	@$(if $(ARGS),,$(MAKE) test-lab ARGS="$(wildcard tests/lab/guest/san_*.py)")
-	@$(if $(ARGS),,$(MAKE) test-san)
-	@tests/install-packages mmdebstrap:mmdebstrap mkfs.xfs:xfsprogs
-	@$(BIN)/python -m pytest -v tests/guest/large_sectors.py tests/guest/disk_pauses.py $(ARGS) || [ $$? = 5 ]
-	@$(BIN)/python -m pytest -v tests/guest/disk_pauses_kvm.py $(ARGS) || [ $$? = 5 ]
-	@$(BIN)/python -m pytest -v tests/guest/secure_boot.py tests/guest/tpm_shared_pools.py tests/guest/reader_layouts.py $(ARGS) || [ $$? = 5 ]
-	@$(BIN)/python -m pytest -v tests/guest/every_hardware.py tests/guest/memtest_migrations.py $(ARGS) || [ $$? = 5 ]
-	@tests/lab/prepare
-	@$(BIN)/python -m pytest -v tests/guest/emulated_devices.py tests/guest/generation_id.py tests/guest/saved_large_files.py $(ARGS) || [ $$? = 5 ]
-	@$(BIN)/python -m pytest -v tests/guest/self_test.py tests/guest/self_test_disk.py tests/guest/self_test_kills.py tests/guest/self_test_speed.py $(ARGS) || [ $$? = 5 ]
-	@exec $(BIN)/python -m pytest -v tests/guest/debian_guest.py $(ARGS)
-
 # Each file boots its own hosts, and its tests build on each other.
 define pytest_on_hosts
 @tests/install-packages --only mmdebstrap:mmdebstrap systemd-nspawn:systemd-container
@@ -138,15 +114,6 @@ test-matrix: packages develop ## Like test-host on Debian 13, with a Debian gues
 
 simulate: develop ## Let faults strike a simulated cluster, on a fresh seed. ARGS="--faults 500".
 	@exec $(BIN)/python -m tests.simulation --jobs $$(nproc) $(ARGS)
-
-soak: packages develop ## Run 2,000 simulated faults, all repetitions, 300 pairs of OpenTofu configurations, fio and stressapptest in a guest, and the tests of the benchmarks, and kill nodes and VMs by the hundred. ARGS="--restarts 100 --starts 300".
-	@tests/install-packages --only mmdebstrap:mmdebstrap
-	@$(MAKE) simulate ARGS="--faults 2000"
-	@$(MAKE) simulate ARGS=--plants
-	@$(MAKE) native-test fuzz ARGS=
-	@KILLS=50 $(BIN)/python -m pytest -q -n $(JOBS) $$(grep -rlE 'tests\.sampling|"KILLS"' tests --include='test_*.py')
-	@$(BIN)/python -m tests.integrations.opentofu.pairs --pairs 300 --jobs 2
-	@exec $(BIN)/python -m tests.guest.soak $(ARGS)
 
 bench: packages develop ## Run benchmarks. ARGS: make bench ARGS="boot --json" (boot, hde, acp; all: --help).
 	@exec $(BIN)/python -m bench $(ARGS)
@@ -276,7 +243,7 @@ $(VENV)/.stamp-manual: requirements-manual.lock $(VENV)/.stamp-runtime
 	@touch $@
 
 # npm may have been installed since the package was built without the web console libraries.
-ifeq ($(shell test -d $(WEB) -a ! -d $(WEB)/page/vendor && echo $(if $(filter test test-slow test-all,$(MAKECMDGOALS)),yes)),yes)
+ifeq ($(shell test -d $(WEB) -a ! -d $(WEB)/page/vendor && echo $(if $(filter test,$(MAKECMDGOALS)),yes)),yes)
 .PHONY: $(VENV)/.stamp-package
 endif
 # editable_mode=compat: a plain path entry. The default import hook costs every start milliseconds.

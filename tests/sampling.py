@@ -16,7 +16,9 @@ T = TypeVar("T")
 
 EVERY = "KILLS" in os.environ
 
-soak_only = pytest.mark.skipif(not EVERY, reason="takes minutes: `make soak` runs it")
+soak_only = pytest.mark.skipif(
+    not EVERY, reason="takes minutes: `make test-release` runs it, and so does KILLS=50"
+)
 
 
 def share(cases: Sequence[T], one_in: int, first: int = 0) -> Sequence[T]:

@@ -21,7 +21,7 @@ ATTENTIVE = {
 
 
 def pace_load(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Thin a bench's load on three nodes to a fifth, except in ``make soak``.
+    """Thin a bench's load on three nodes to a fifth, except in ``make test-release``.
 
     At full rate its nine callers, with a TLS handshake for each call, saturate a small machine.
     """

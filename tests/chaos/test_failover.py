@@ -15,7 +15,9 @@ pytestmark = pytest.mark.slow
 def test_nodes_go_on_with_the_promoted_server_and_nothing_acknowledged_is_lost(
     tmp_path: Path, attentive: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pace_load(monkeypatch)  # Uses tests.sampling, the name by which `make soak` finds this file.
+    pace_load(
+        monkeypatch
+    )  # Uses tests.sampling, the name by which `make test-release` finds this file.
     found = run_failovers(
         tmp_path,
         synchronous=True,

@@ -16,7 +16,9 @@ pytestmark = pytest.mark.slow
 def test_nothing_acknowledged_is_lost_and_nothing_revoked_outlives_the_bound(
     tmp_path: Path, attentive: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pace_load(monkeypatch)  # Uses tests.sampling, the name by which `make soak` finds this file.
+    pace_load(
+        monkeypatch
+    )  # Uses tests.sampling, the name by which `make test-release` finds this file.
     # Redis is away for longer than the bound, and each server goes while a token is being revoked.
     found = run_outages(tmp_path, rounds=1, outage=MAX_STALENESS_SECONDS + 0.5, calm=1.5)
     assert found["writes_acknowledged"] > 0

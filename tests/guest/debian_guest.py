@@ -1,4 +1,4 @@
-"""A distribution's image, used as a person would use it: ``make test-guest``.
+"""A distribution's image, used as a person would use it: ``make test-release``.
 
 Its name keeps it out of ``make test``: the image takes a minute to build, and as long to boot.
 """

@@ -1,4 +1,4 @@
-"""The small guest on SATA, SCSI, e1000e and four CD-ROM drives. ``make test-guest`` runs this.
+"""The small guest on SATA, SCSI, e1000e and four CD-ROM drives. ``make test-release`` runs this.
 
 It boots the lab's kernel, because the cloud kernel lacks these drivers.
 """

@@ -1,4 +1,4 @@
-"""Each CPU level, chipset and firmware, and the largest guests. `make test-guest` runs this.
+"""Each CPU level, chipset and firmware, and the largest guests. `make test-release` runs this.
 
 QEMU emulates no AVX-512, so x86-64-v4 is booted only where KVM offers it. Under Secure Boot the
 small guest loads no modules and so has no agent: ``secure_boot.py`` asks its console instead.

@@ -1,4 +1,4 @@
-"""A guest notices that its time has gone back. ``make test-guest`` runs this.
+"""A guest notices that its time has gone back. ``make test-release`` runs this.
 
 It boots the lab's kernel, because the cloud kernel lacks the vmgenid driver.
 """

@@ -1,6 +1,6 @@
 """Pools on a disk with 4096-byte logical sectors, where direct I/O must be aligned to those.
 
-Its name keeps it out of the gate: ``make test-guest``.
+Its name keeps it out of the gate: ``make test-release``.
 """
 
 from __future__ import annotations

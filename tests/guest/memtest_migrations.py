@@ -1,4 +1,4 @@
-"""Debian's memtest86+ rewrites and checks all RAM while it migrates. `make test-guest` runs this."""
+"""Debian's memtest86+ rewrites and checks all RAM while it migrates. `make test-release` runs this."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""The file reader on rarer layouts, and on a large disk. ``make test-guest`` runs this."""
+"""The file reader on rarer layouts, and on a large disk. ``make test-release`` runs this."""
 
 from __future__ import annotations
 

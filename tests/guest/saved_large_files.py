@@ -1,4 +1,4 @@
-"""A file of 1 GiB on each file system comes back from an incremental backup. ``make test-guest`` runs this."""
+"""A file of 1 GiB on each file system comes back from an incremental backup. ``make test-release`` runs this."""
 
 import pytest
 

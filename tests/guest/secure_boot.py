@@ -1,4 +1,4 @@
-"""Secure Boot with Debian's signed shim, GRUB and kernel. `make test-guest` runs this."""
+"""Secure Boot with Debian's signed shim, GRUB and kernel. `make test-release` runs this."""
 
 import re
 import struct

@@ -1,4 +1,4 @@
-"""`cluster test` on three hosts: it passes, and it names each planted fault. ``make test-guest``.
+"""`cluster test` on three hosts: it passes, and it names each planted fault. ``make test-release``.
 
 The guests' lan has a switch of its own, so that its faults leave the nodes alone. It is a trunk,
 whose tags need no VLAN support in the kernel. Each fault is on node-c.

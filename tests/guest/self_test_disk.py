@@ -1,4 +1,4 @@
-"""The disk of a power cut's guest boots without QEMU's help. ``make test-guest`` runs this."""
+"""The disk of a power cut's guest boots without QEMU's help. ``make test-release`` runs this."""
 
 import subprocess
 

@@ -1,4 +1,4 @@
-"""`cluster test` is killed beside a neighbour's VM, trash and backup. ``make test-guest`` runs this."""
+"""`cluster test` is killed beside a neighbour's VM, trash and backup. ``make test-release`` runs this."""
 
 import subprocess
 

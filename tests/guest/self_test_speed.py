@@ -1,4 +1,4 @@
-"""`cluster test --speed` on a single node, also if it is cut short. ``make test-guest`` runs this."""
+"""`cluster test --speed` on a single node, also if it is cut short. ``make test-release`` runs this."""
 
 import signal
 import subprocess

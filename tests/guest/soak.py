@@ -1,4 +1,4 @@
-"""``make soak``: the same few things by the hundred, for what happens once in a hundred times.
+"""``python -m tests.guest.soak``: the same few things by the hundred, for what happens once in a hundred times.
 
 First the node is restarted under running guests, in order and by SIGKILL in turn. Then one machine is
 started and its QEMU killed, after a time that differs. Ends by itself; prints what it counted, and
@@ -29,7 +29,7 @@ GOOD = "good: "
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="make soak", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.guest.soak", description=__doc__)
     parser.add_argument("--restarts", type=int, default=100, help="of the node")
     parser.add_argument("--starts", type=int, default=300, help="of a machine that is killed")
     parser.add_argument("--guests", type=int, default=3, help="that run while the node restarts")

@@ -1,4 +1,4 @@
-"""A guest's TPM in Ceph and through a fail-over. `make test-guest` runs this."""
+"""A guest's TPM in Ceph and through a fail-over. `make test-release` runs this."""
 
 # ruff: noqa: F401, F811 - fixtures
 

@@ -1,4 +1,4 @@
-"""All stories. Each has its own test file, so that the gate runs only those that a change affects."""
+"""All stories. Each has its own test file, so that they run side by side."""
 
 from importlib import import_module
 from pathlib import Path

@@ -25,7 +25,7 @@ from tests.listing import copy_data_directory
 from tests.sampling import share
 
 SHARDS, KILLS = (4, int(os.environ["KILLS"])) if "KILLS" in os.environ else (1, 4)
-"""Random moments, in parts that two workers can share; ``make soak`` tries two hundred."""
+"""Random moments, in parts that two workers can share; ``make test-release`` tries two hundred."""
 
 
 @dataclass(frozen=True)

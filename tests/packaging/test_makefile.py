@@ -146,9 +146,7 @@ def test_a_signal_stops_the_node_in_order_before_make_ends(
     assert "stopped in order" in output
 
 
-@pytest.mark.parametrize(
-    ("target", "scope"), [("run", " --run"), ("test", ""), ("test-slow", ""), ("test-all", "")]
-)
+@pytest.mark.parametrize(("target", "scope"), [("run", " --run"), ("test", "")])
 def test_packages_are_installed_before_anything_is_built(
     checkout: Path, repository: Path, target: str, scope: str
 ) -> None:

@@ -5,7 +5,7 @@ form, and the answer must be that for one that does not exist. The same request 
 with the member's own resource. No answer may hold a foreign marker, and nothing foreign may change.
 
 An ordinary run takes every route of every row, but divides them between two members, and tries all
-forms of a reference only on the first field of each kind. ``make soak`` tries all combinations.
+forms of a reference only on the first field of each kind. ``make test-release`` tries all combinations.
 """
 
 from __future__ import annotations

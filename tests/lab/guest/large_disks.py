@@ -1,6 +1,6 @@
 """A VM with large disks and many snapshots under its memory limit.
 
-Its name keeps it out of ``make test-lab``, since the VM is emulated twice: ``make test-guest``.
+Its name keeps it out of ``make test-lab``, since the VM is emulated twice: ``make test-release``.
 """
 
 import subprocess

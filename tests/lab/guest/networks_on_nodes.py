@@ -1,6 +1,6 @@
 """WireGuard, VLANs and a trunk, with two real nodes, two guests and live migrations.
 
-Its name keeps it out of ``make test-lab``, since its VMs are emulated twice: ``make test-guest``.
+Its name keeps it out of ``make test-lab``, since its VMs are emulated twice: ``make test-release``.
 
 The bridge of node-a filters VLANs, and that of node-b does not. The switch between them learns
 addresses per VLAN, as real ones do. Their steps are one test, because the nodes take minutes to start.

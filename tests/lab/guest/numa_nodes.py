@@ -1,7 +1,7 @@
 """Whole nodes on a host with two NUMA nodes of two CPUs and 1 GiB, as in ``tests/lab/machine/command.py``.
 
 This shows where pages and vCPUs are, and never what that gains. Its name keeps it out of
-``make test-lab``, since its VMs are emulated twice: ``make test-guest``.
+``make test-lab``, since its VMs are emulated twice: ``make test-release``.
 """
 
 import contextlib

@@ -1,6 +1,6 @@
 """Under the KVM of the guest kernel, Linux uses the default CPU's features and migrates with them.
 
-Its name keeps it out of ``make test-lab``, since the VM runs in an emulated KVM: ``make test-guest``.
+Its name keeps it out of ``make test-lab``, since the VM runs in an emulated KVM: ``make test-release``.
 """
 
 import pytest

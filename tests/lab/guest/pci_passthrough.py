@@ -1,6 +1,6 @@
 """PCI passthrough on an emulated IOMMU, with the devices of ``tests/lab/machine/command.py``.
 
-Its name keeps it out of ``make test-lab``, since its VMs are emulated twice: ``make test-guest``.
+Its name keeps it out of ``make test-lab``, since its VMs are emulated twice: ``make test-release``.
 """
 
 import os

@@ -1,6 +1,6 @@
 """The array of the SAN tests behaves like one: paths fail and return, and reservations hold.
 
-Its name keeps it out of ``make test-lab``, since its packages bring daemons: ``make test-guest``.
+Its name keeps it out of ``make test-lab``, since its packages bring daemons: ``make test-release``.
 """
 
 from __future__ import annotations

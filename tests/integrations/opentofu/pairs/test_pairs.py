@@ -1,4 +1,4 @@
-"""One chain of pairs. `make soak` draws 300 on a fresh seed."""
+"""One chain of pairs. `make test-release` draws 300 on a fresh seed."""
 
 import pytest
 

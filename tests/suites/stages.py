@@ -1,4 +1,4 @@
-"""Runs the gate's commands, some beside each other, and accounts for their time."""
+"""Runs the commands of a set, some beside each other, and prints the time of each."""
 
 from __future__ import annotations
 
@@ -10,8 +10,18 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
+
+from tests.suites.table import ROOT
+
+MAKE = "make", "--no-print-directory"
+PYTHON = ".venv/bin/python"
+COSTS = "OPTIONS=--costs=50"
+
+
+class StoppedError(Exception):
+    """A stage that the others need has failed."""
 
 
 def _machine_cpu_seconds() -> float:
@@ -79,6 +89,10 @@ class Stages:
         self._all.append(Stage(name, command, background=False))
         return self._all[-1].wait()
 
+    def prepare(self, name: str, *command: str) -> None:
+        if not self.run(name, *command):
+            raise StoppedError
+
     def failed(self) -> list[str]:
         return [stage.name for stage in self._all if stage.status]
 
@@ -102,3 +116,27 @@ class Stages:
 
     def _announce(self, name: str) -> None:
         print(f"\n== {name} ({time.monotonic() - self._began:.0f} s)", flush=True)
+
+
+def run_stages(plan: Callable[[Stages], None]) -> int:
+    """Run the stages of *plan*, and return the exit status for all of them."""
+    os.chdir(ROOT)
+    for narrowing in "ARGS", "MAKEFLAGS", "PYTEST_ADDOPTS", "KILLS":
+        os.environ.pop(narrowing, None)
+    # A test whose program is missing then fails, instead of being skipped.
+    os.environ["CI"] = "true"
+    # A shell ignores SIGINT for what it starts in the background, and so would the stages.
+    for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
+        signal.signal(number, signal.default_int_handler)
+    stages, interrupted = Stages(), []
+    try:
+        with contextlib.suppress(StoppedError):
+            plan(stages)
+    except KeyboardInterrupt:
+        interrupted = ["interrupted"]
+    finally:
+        stages.end()
+    stages.report()
+    if failures := stages.failed() + interrupted:
+        print("\n== FAILED:", ", ".join(failures))
+    return int(bool(failures))

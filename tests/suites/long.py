@@ -1,0 +1,29 @@
+"""`make test-long`: the ordinary tests that the gate has no time for, QEMU 10, and the sanitizers."""
+
+from __future__ import annotations
+
+import sys
+
+from tests.suites import preparation
+from tests.suites.stages import COSTS, MAKE, Stages, run_stages
+from tests.suites.table import LONG
+
+# The soak injects three times as many faults, and fuzzes five times as many inputs.
+SANITIZERS = *MAKE, "-C", "native/tests", "sanitize", "thread", "FAULTS=500"
+FUZZERS = *MAKE, "-C", "native/fuzz", "RUNS=100000"
+
+
+def plan(stages: Stages) -> None:
+    preparation.install_packages(stages)
+    preparation.build_environment(stages)
+    preparation.unpack_lab_kernel(stages)
+    preparation.build_provider(stages)
+    preparation.compile_tests(stages, LONG)
+    stages.run("Tests of the long set", *MAKE, "test", COSTS, f"SUITE={LONG}")
+    stages.run("Disks and migration on QEMU 10", *MAKE, "test-qemu10", COSTS)
+    stages.run("C tests under the sanitizers", *SANITIZERS)
+    stages.run("Fuzzers", *FUZZERS)
+
+
+if __name__ == "__main__":
+    sys.exit(run_stages(plan))
