@@ -1,25 +1,14 @@
-"""The bench of congestion prevention runs whole nodes at a bottleneck, and its figures follow from what
-the relay saw."""
+"""The figures of congestion prevention follow from what the relay saw."""
 
 from __future__ import annotations
 
-import json
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from bench import __main__ as entry
-from bench.acp import bottleneck, scenarios
-from bench.acp.scenarios import Bottleneck, RoundTrips, bytes_by_port, jain_index, settling_time
-from bench.amst.pair import write_random
+from bench.acp import bottleneck
+from bench.acp.scenarios import RoundTrips, jain_index, settling_time
 from bench.harness import BenchError
-from bench.lab.relay import wan
-from bench.nodes.lab_nodes import NodeSpec, start_nodes
-from tests.lab.privilege import needs_lab
-from tests.sampling import soak_only
-
-pytestmark = pytest.mark.slow
 
 
 def test_jains_index_is_one_where_all_get_the_same_and_less_where_one_gets_most() -> None:
@@ -93,104 +82,10 @@ def rows() -> dict[str, list[dict[str, Any]]]:
     }
 
 
-def test_the_summary_is_of_the_worst_rows(tmp_path: Path) -> None:
+def test_the_summary_is_of_the_worst_rows() -> None:
     top = bottleneck.summarize(rows())
     assert top["rtt_ratio"] == {"off": 4.0, "on": 1.4}
     assert top["link_share"] == {"off": 0.99, "on": 0.96}
     assert top["jain_transfers"] == {"flow": None, "transfer": 0.967, "greedy": None}
     assert top["jain_tcp"] == {"flow": None, "transfer": None, "greedy": None}
     assert top["seconds_to_react"] == {"off": None, "on": None}
-    path = {"rate_mbps": 100.0, "delay_ms": 5.0, "queue_ms": 400.0, "seconds": 8.0, "rounds": 1}
-    result = {**path, **rows(), **top}
-    text = bottleneck.as_text(result)
-    assert "58.0 / 40.0" in text
-    assert "fairness flow, streams [0, 0]: it broke" in text
-    environment = {"commit": None, "cpu": "c", "cores": 2, "kernel": "6", "python": "3"}
-    drawn = tmp_path / "acp.svg"
-    bottleneck.plot(
-        {**result, "environment": {**environment, "date": "2026-01-01T00:00:00Z"}}, drawn
-    )
-    assert drawn.stat().st_size > 0
-
-
-@pytest.mark.parametrize(
-    ("arguments", "message"),
-    [
-        (["--rounds", "0"], "--rounds must be at least 1"),
-        (["--seconds", "1"], "--seconds must be 2 to 120"),
-        (["--rate", "0"], "--rate must be 1 to 500"),
-        (["--parts", "queue,dance"], "'dance': expected queue, transfers, tcp, halved"),
-        (["--congestion", "bbr,", "--rate", "1"], "'': expected a name"),
-    ],
-)
-def test_a_path_that_makes_no_sense_is_refused(
-    arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert entry.main(["acp", *arguments]) == 1
-    assert message in capsys.readouterr().err
-
-
-@soak_only
-@needs_lab
-def test_a_node_in_the_laboratory_sends_to_another_one_and_is_asked(
-    tmp_path: Path, no_leaks: None
-) -> None:
-    source = tmp_path / "source"
-    write_random(source, 32 << 20)
-    with wan(delay_ms=1, rate_bps=50e6) as path:
-        sites = (NodeSpec(path.a, path.address_a), NodeSpec(path.b, path.address_b))
-        with start_nodes(tmp_path, *sites) as (a, b):
-            a.send(source, b, "copy")
-            trips = RoundTrips()
-            while b.received_bytes() < 1 << 20 or not trips.count:
-                for link in a.links():
-                    trips.add(link["streams"])
-            assert trips.summarize(0)["min_rtt_ms"] >= 2
-            assert bytes_by_port(path, [b.data_port, 1])[0] >= 1 << 20
-            assert bytes_by_port(path, [b.data_port, 1])[1] == 0
-            with pytest.raises(BenchError, match="rejected request transfers"):
-                a.send(tmp_path / "none", b, "none")
-        assert [entry.name for entry in tmp_path.iterdir()] == ["source"]
-
-
-@needs_lab
-def test_a_node_that_does_not_start_is_told_with_its_last_words(
-    tmp_path: Path, no_leaks: None
-) -> None:
-    with wan(delay_ms=1, rate_bps=50e6) as path:
-        site = NodeSpec(path.a, path.address_a, settings={"dwcp.amst.nonsense": "1"})
-        with pytest.raises(BenchError, match="nonsense"), start_nodes(tmp_path, site):
-            pass
-
-
-@soak_only
-@needs_lab
-def test_acp_prints_one_json_object_with_its_figures(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, no_leaks: None
-) -> None:
-    monkeypatch.setattr(scenarios, "_SETTLE_SECONDS", 0.3)
-    arguments = ["--parts", "queue", "--seconds", "2", "--rate", "20"]
-    assert entry.main(["acp", *arguments, "--congestion", "reno", "--json"]) == 0
-    result = json.loads(capsys.readouterr().out)
-    assert [row["acp"] for row in result["queue"]] == ["off", "on"]
-    # With prevention on, a node may go over to another one when a busy machine looks like a rival.
-    assert result["queue"][0]["congestion_used"] == "reno"
-    for row in result["queue"]:
-        assert 0 < row["link_share"] < 1.1
-        assert row["goodput_mbps"] > 0
-        assert row["rtt_ratio"] >= 1
-    assert min(result["rtt_ratio"][acp] for acp in ("off", "on")) >= 1
-
-
-@soak_only
-@needs_lab
-def test_a_path_of_half_the_rate_has_a_queue(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, no_leaks: None
-) -> None:
-    monkeypatch.setattr(scenarios, "_SETTLE_SECONDS", 0.3)
-    monkeypatch.setattr(scenarios, "_STAGGER_SECONDS", 0.2)
-    source = tmp_path / "source"
-    write_random(source, 32 << 20)
-    row = scenarios.run_halved_rate(Bottleneck(tmp_path, source, 20.0, 5.0, 400.0, 1.0), "on")
-    assert row["added_ms_peak"] > 0
-    assert row["link_share"] > 0

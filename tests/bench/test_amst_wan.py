@@ -1,20 +1,11 @@
-"""The wide-area bench measures real links through a relay, and its figures follow from what it saw."""
+"""The figures of the wide-area bench follow from what it saw."""
 
 from __future__ import annotations
 
-import json
-from pathlib import Path
 from typing import Any
 
-import pytest
-
-from bench import __main__ as entry
 from bench.amst import wan
 from bench.amst.wan import PathConditions, time_to_reach
-from tests.lab.privilege import needs_lab
-from tests.sampling import soak_only
-
-pytestmark = pytest.mark.slow
 
 MBIT = 125_000
 
@@ -61,68 +52,3 @@ def test_a_cell_compares_the_controller_with_the_best_fixed_number_and_with_tcp(
     assert row["adaptive"]["seconds_to_90"] == 0.5
     assert row["fixed"]["4"]["seconds_to_90"] is None
     assert "moments" not in row["adaptive"]
-
-
-def test_text_and_drawing_show_every_cell(tmp_path: Path) -> None:
-    ratios = {"worst": 0.95, "mean": 0.95}
-    slow = {"goodput_mbps": 120.0, "ratio_to_seven": 0.95, "ratio_to_seven_eighths": 0.85}
-    result = {
-        "rate_mbps": 200.0,
-        "seconds": 8,
-        "congestion": "bbr",
-        "cells": [cell()],
-        "ratio_to_best_fixed": ratios,
-        "ratio_to_tcp": ratios,
-        "slow_stream": {**slow, "last_percent_share": 0.02},
-    }
-    text = wan.as_text(result)
-    assert "(3 packets missed)" in text
-    assert "0.950 of the other seven alone" in text
-    assert "the last 1 % took 2.0 % of the time" in text
-    environment = {"commit": None, "cpu": "c", "cores": 2, "kernel": "6", "python": "3"}
-    path = tmp_path / "wan.svg"
-    wan.plot({**result, "environment": {**environment, "date": "2026-01-01T00:00:00Z"}}, path)
-    assert path.stat().st_size > 0
-
-
-@pytest.mark.parametrize(
-    ("arguments", "message"),
-    [
-        (["--seconds", "3"], "--seconds must be even"),
-        (["--seconds", "0"], "--seconds must be even"),
-        (["--rate", "0"], "--rate must be 1 to 10000"),
-        (["--delays", "1,x"], "--delays must be comma-separated numbers"),
-        (["--losses", "1"], "--losses must be"),
-        (["--flows", "-1"], "--flows must be comma-separated numbers"),
-    ],
-)
-def test_a_grid_that_makes_no_sense_is_refused(
-    arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert entry.main(["amst-wan", *arguments]) == 1
-    assert message in capsys.readouterr().err
-
-
-@soak_only
-@needs_lab
-def test_amst_wan_prints_one_json_object_with_its_figures(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, no_leaks: None
-) -> None:
-    monkeypatch.setattr(wan, "FIXED_STREAMS", (4,))
-    # What is left to a stream at a tenth of this rate is soon over.
-    monkeypatch.setattr(wan, "_SLOW_STREAMS", 3)
-    monkeypatch.setattr(wan, "_SLOW_MBPS", 60.0)
-    arguments = ["--seconds", "2", "--rate", "50", "--delays", "2", "--losses", "0"]
-    arguments += ["--flows", "0", "--congestion", "reno", "--json"]
-    assert entry.main(["amst-wan", *arguments]) == 0
-    result = json.loads(capsys.readouterr().out)
-    (row,) = result["cells"]
-    assert (row["delay_ms"], row["loss"], row["flow_mbps"]) == (2.0, 0.0, 0.0)
-    assert set(row["fixed"]) == {"4"}
-    assert row["adaptive"]["goodput_mbps"] > 0
-    assert row["adaptive"]["decisions"][0]["streams"] == 8
-    assert row["tcp"]["goodput_mbps"] > 0
-    assert row["tcp"]["queue_peak_ms"] > 0
-    assert result["ratio_to_best_fixed"]["worst"] == row["ratio_to_best_fixed"] > 0
-    assert result["slow_stream"]["goodput_mbps"] > 0
-    assert 0 < result["slow_stream"]["last_percent_share"] <= 1

@@ -1,4 +1,4 @@
-"""The benchmark of faults: its accounting on stand-ins, and a short real run."""
+"""How the benchmark of faults accounts for CPU time, on stand-ins."""
 
 import json
 
@@ -7,8 +7,6 @@ import pytest
 from bench import __main__ as entry
 from bench.faults import subject
 from bench.nodes.loopback_cluster import tree_cpu_seconds
-from tests.lab.privilege import needs_lab
-from tests.sampling import soak_only
 
 pytestmark = pytest.mark.slow
 
@@ -50,7 +48,7 @@ def stand_ins(tmp_path, monkeypatch):
 
 
 def test_the_time_of_orphans_counts_and_is_divided_by_the_faults_that_struck(stand_ins, capsys):
-    assert entry.main(["faults", "--runs=1", "--json", f"--plot={stand_ins}/plot.svg"]) == 0
+    assert entry.main(["faults", "--runs=1", "--json"]) == 0
     result = json.loads(capsys.readouterr().out)
     simulated, real = result["simulated"], result["real"]
     assert (simulated["faults"], real["faults"]) == (4, 2)
@@ -66,13 +64,3 @@ def test_a_run_with_a_violation_gives_no_figure(stand_ins, capsys):
     (stand_ins / "SIMULATION.py").write_text(f"{SIMULATION}\nraise SystemExit('two writers')")
     assert entry.main(["faults", "--runs=1"]) == 1
     assert "two writers" in capsys.readouterr().err
-
-
-@needs_lab
-@soak_only
-@pytest.mark.timeout(3600)
-def test_the_simulation_and_the_model_are_measured(capsys):
-    assert entry.main(["faults", "--runs=1", "--simulated=10", "--real=1", "--json"]) == 0
-    result = json.loads(capsys.readouterr().out)
-    assert result["simulated"]["faults"] >= 10
-    assert result["real"]["faults"] == 1

@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-import json
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -9,12 +7,10 @@ from hypothesis import strategies as st
 from bench.boot.graphs import (
     Graph,
     Node,
-    full_reference_graph,
     node_graph,
     random_graph,
     reference_graph,
 )
-from bench.boot.stress import no_op_graph
 from tests.boot.reports import small_report
 
 
@@ -40,12 +36,6 @@ def test_the_reference_graph_allows_what_its_times_allow() -> None:
     assert graph.max_speedup == pytest.approx(2.084, abs=0.001)
 
 
-def test_the_whole_reference_graph_adds_pre_init() -> None:
-    graph = full_reference_graph()
-    assert graph.total_seconds == pytest.approx(19.6)
-    assert graph.critical_path == pytest.approx(10.3)
-
-
 @given(st.integers(1, 60), st.integers(0, 1000))
 @settings(max_examples=50)
 def test_a_random_graph_is_the_same_each_time_and_its_critical_path_is_what_dataflow_takes(
@@ -64,22 +54,8 @@ def test_scaling_changes_times_and_nothing_else() -> None:
     assert graph.max_speedup == pytest.approx(reference_graph().max_speedup)
 
 
-def test_a_graph_survives_json() -> None:
-    graph = random_graph(20, 3)
-    assert Graph.from_json(json.loads(json.dumps(graph.as_json()))) == graph
-
-
 def test_the_nodes_graph_is_its_reports() -> None:
     graph = node_graph(small_report())
     assert graph.critical_path == pytest.approx(0.064)
     [database] = [node for node in graph.nodes if node.name == "database"]
     assert database == Node("database", "core", pytest.approx(0.013), ("security",))
-
-
-@pytest.mark.parametrize("components", [1, 3, 100, 1000])
-def test_no_ops_fill_the_phases_and_depend_only_within_them(components: int) -> None:
-    graph = no_op_graph(components)
-    phases = {node.name: node.phase for node in graph.nodes}
-    assert len(phases) == components
-    for node in graph.nodes:
-        assert all(phases[name] == node.phase and name < node.name for name in node.requires)

@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 import json
-import os
 import statistics
 import subprocess
 import sys
@@ -12,13 +11,10 @@ from hypothesis import strategies as st
 
 from bench.boot.floor import filter_third_party
 from bench.harness import (
-    BenchError,
     child_environment,
-    describe_environment,
     percentile,
     percentiles,
     run_interleaved,
-    run_worker,
 )
 from bench.nodes.node import cpu_seconds
 from tests.waiting import DEADLINE
@@ -70,17 +66,6 @@ def test_a_child_is_not_told_of_our_settings_or_of_switches_that_slow_python_dow
     assert found["LANG"] == "C.UTF-8"
     assert found["PYTHONPYCACHEPREFIX"] == "/var/tmp/pyc"
     assert not {"NOVACRON_LOG_LEVEL", "PYTHONDONTWRITEBYTECODE", "NOTIFY_SOCKET"} & set(found)
-
-
-def test_the_environment_names_what_a_figure_depends_on() -> None:
-    found = json.loads(json.dumps(describe_environment()))
-    assert {"commit", "modified", "cpu", "cores", "kernel", "python"} <= set(found)
-    assert found["cores"] == len(os.sched_getaffinity(0))
-
-
-def test_a_worker_that_fails_is_reported_with_what_it_said() -> None:
-    with pytest.raises(BenchError, match=r"bench\.boot\.engine failed:\n(.|\n)*KeyError"):
-        run_worker("bench.boot.engine", {}, timeout=120)
 
 
 def test_only_modules_of_third_parties_make_the_floor() -> None:

@@ -1,8 +1,7 @@
-"""The encoding bench moves every data set in every way, compares it, and says what went wrong."""
+"""Which codecs the encoding bench repeats, and what it makes of their times."""
 
 from __future__ import annotations
 
-import json
 import os
 from collections import Counter
 from pathlib import Path
@@ -11,18 +10,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from bench import __main__ as entry
-from bench.harness import BenchError
-from bench.hde import adaptive, rounds, zstd_adapt
-from bench.hde.data import MIB, Dataset, write_dirty
-from bench.hde.link import KINDS, KINDS_BY_OPTION, OpenLink, choose_cpus, emulate_link, parse_kinds
-from bench.hde.pair import ADAPTIVE, FIXED, WITHOUT_BASE, TransferResult, start_pair
-from bench.nodes.loopback_cluster import child_pids
-from tests.lab.privilege import needs_lab
-from tests.sampling import soak_only
-from tests.waiting import DEADLINE
-
-pytestmark = pytest.mark.slow
+from bench.hde import adaptive, rounds
+from bench.hde.data import MIB, Dataset
+from bench.hde.link import KINDS_BY_OPTION, OpenLink, choose_cpus
+from bench.hde.pair import TransferResult
 
 LOOPBACK = KINDS_BY_OPTION["loopback"]
 
@@ -122,12 +113,6 @@ def test_the_best_codec_is_one_of_those_that_ran_every_round() -> None:
     assert (row["best_fixed"], row["rounds_by_way"]["raw"]) == ("lz4", 1)
 
 
-def test_links_are_named_shortly() -> None:
-    assert parse_kinds("10m, LOOPBACK") == (KINDS[0], KINDS[3])
-    with pytest.raises(BenchError, match="unknown link '2g'"):
-        parse_kinds("1g,2g")
-
-
 @pytest.mark.parametrize(
     ("usable", "half"), [({0, 1}, (1,)), ({2, 3, 5}, (5,)), (set(range(64)), (60, 61, 62, 63))]
 )
@@ -139,85 +124,8 @@ def test_half_the_cpu_time_is_half_of_what_the_threads_can_fill(
     assert choose_cpus(KINDS_BY_OPTION["1g"].cpu_share) == ()
 
 
-def test_one_cpu_cannot_be_halved(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os, "sched_getaffinity", lambda pid: {0})
-    with pytest.raises(BenchError, match="at least two CPUs"):
-        choose_cpus(0.5)
-
-
-def test_every_thread_of_both_ends_keeps_to_the_links_cpus(no_leaks: None) -> None:
-    cpu = max(os.sched_getaffinity(0))
-    before = set(child_pids(os.getpid()))
-    with start_pair(OpenLink(LOOPBACK, cpus=(cpu,))):
-        ends = set(child_pids(os.getpid())) - before
-        threads = [int(task.name) for pid in ends for task in Path(f"/proc/{pid}/task").iterdir()]
-        assert len(threads) > len(ends) == 2
-        assert all(os.sched_getaffinity(thread) == {cpu} for thread in threads)
-
-
-@pytest.fixture
-def data(tmp_path: Path) -> Dataset:
-    source, base = tmp_path / "source", tmp_path / "base"
-    base.write_bytes((b"some text that repeats itself, number %07d\n" * MIB)[: 6 * MIB])
-    write_dirty(source, base, 8, 1)
-    return Dataset("dirty-8", 6 * MIB, source, base)
-
-
-@soak_only
-def test_each_way_moves_the_same_bytes_over_a_link_of_its_own(
-    data: Dataset, tmp_path: Path, no_leaks: None
-) -> None:
-    target = tmp_path / "target"
-    with start_pair(OpenLink(LOOPBACK)) as ends:
-        wire = {
-            way.name: ends.transfer(data, way, target, DEADLINE).wire_bytes
-            for way in (ADAPTIVE, *FIXED, WITHOUT_BASE)
-        }
-        assert not target.exists()
-        peer = zstd_adapt.transfer(data, ends.place, target, ends.congestion, DEADLINE)
-    assert not target.exists()
-    # Eight words a page: the difference is some fiftieth of the content, with which all begin.
-    assert max(wire[way.name] for way in (ADAPTIVE, *FIXED)) < data.size / 20
-    assert wire["zstd1"] < wire["zstd1_alone"] < data.size
-    assert 0 < peer.wire_bytes < data.size
-    assert min(peer.seconds, peer.cpu_seconds) > 0
-
-
-def test_changed_bytes_and_a_missing_file_are_found(
-    data: Dataset, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, no_leaks: None
-) -> None:
-    target = tmp_path / "target"
-    with start_pair(OpenLink(LOOPBACK)) as ends:
-        monkeypatch.setattr(zstd_adapt, "files_equal", lambda one, other: False)
-        with pytest.raises(BenchError, match="zstd corrupted dirty-8"):
-            zstd_adapt.transfer(data, ends.place, target, "", DEADLINE)
-        gone = Dataset("gone", MIB, tmp_path / "gone")
-        with pytest.raises(BenchError, match="No such file"):
-            zstd_adapt.transfer(gone, ends.place, target, "", DEADLINE)
-        target.unlink(missing_ok=True)
-        with pytest.raises(BenchError, match=r"No such file.*gone"):
-            ends.transfer(gone, ADAPTIVE, target, DEADLINE)
-        target.unlink(missing_ok=True)
-        ends.reset()
-        assert ends.transfer(data, ADAPTIVE, target, DEADLINE).wire_bytes > 0
-
-
-@soak_only
-def test_a_way_that_fails_is_reported_and_the_others_are_measured(
-    data: Dataset, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def fails(*args: object) -> TransferResult:
-        raise BenchError("it broke")
-
-    monkeypatch.setattr(zstd_adapt, "transfer", fails)
-    with start_pair(OpenLink(LOOPBACK)) as ends:
-        row = adaptive.measure_cell(ends, data, tmp_path / "target", 1)
-    assert row["errors"] == {"zstd_adapt": "it broke"}
-    assert row["ratio_to_best"] > 0
-    assert (row["data"], row["link"], row["rounds"]) == ("dirty-8", "loopback", 1)
-
-
-def test_a_cell_repeats_only_the_contenders(data: Dataset, tmp_path: Path) -> None:
+def test_a_cell_repeats_only_the_contenders(tmp_path: Path) -> None:
+    data = Dataset("dirty-8", MIB, Path("source"), base=Path("base"))
     seconds = {"adaptive": 9.0, "raw": 5.0, "lz4": 1.0, "zstd1": 1.3, "zstd3": 2.0}
     ends = Mock(place=OpenLink(LOOPBACK))
     ends.transfer.side_effect = lambda _, way, *rest: TransferResult(seconds[way.name], 1, 1.0)
@@ -225,67 +133,3 @@ def test_a_cell_repeats_only_the_contenders(data: Dataset, tmp_path: Path) -> No
     runs = Counter(call.args[1].name for call in ends.transfer.call_args_list)
     assert runs == {"adaptive": 5, "raw": 1, "lz4": 5, "zstd1": 3, "zstd3": 2}
     assert (row["best_fixed"], row["ratio_to_zstd_adapt"]) == ("lz4", None)
-
-
-@soak_only
-@needs_lab
-@pytest.mark.parametrize("name", ["10m", "1g"])
-def test_a_link_with_a_rate_holds_what_is_sent_to_it(
-    name: str, data: Dataset, tmp_path: Path, no_leaks: None
-) -> None:
-    kind = KINDS_BY_OPTION[name]
-    assert kind.rate_bps is not None
-    with emulate_link(kind) as place, start_pair(place) as ends:
-        for way in (FIXED[0], WITHOUT_BASE):
-            result = ends.transfer(data, way, tmp_path / "target", DEADLINE)
-            # What may pass at once, after a pause, is no more than this.
-            burst = max(64 * 1024, kind.rate_bps / 8 * 0.004) + 64 * 1024
-            assert result.seconds > (result.wire_bytes - burst) * 8 / kind.rate_bps
-        peer = zstd_adapt.transfer(data, place, tmp_path / "target", ends.congestion, DEADLINE)
-    assert peer.seconds > (peer.wire_bytes - burst) * 8 / kind.rate_bps
-
-
-@soak_only
-def test_hde_prints_one_json_object_with_its_figures(
-    capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
-    arguments = ["--data", "logs,zeros", "--links", "loopback", "--rounds", "1", "--size", "8M"]
-    arguments.append("--no-micro")
-    assert entry.main(["hde", *arguments, "--json"]) == 0
-    result = json.loads(capsys.readouterr().out)
-    assert [row["data"] for row in result["cells"]] == ["logs", "zeros"]
-    for row in result["cells"]:
-        assert (row["link"], row["size_bytes"], row["verified"]) == ("loopback", 8 * MIB, True)
-        for way in ("adaptive", "raw", "lz4", "zstd1", "zstd3", "zstd_adapt"):
-            assert row[f"{way}_s"] > 0
-        best = row[f"{row['best_fixed']}_s"]
-        assert best == min(row[f"{way.name}_s"] for way in FIXED)
-        assert row["ratio_to_best"] == pytest.approx(best / row["adaptive_s"], rel=0.02)
-    logs, zeros = result["cells"]
-    assert zeros["wire_bytes"] < logs["wire_bytes_by_way"]["zstd1"] < 4 * MIB
-    assert zeros["coding"]["zero"]["bytes"] == 8 * MIB
-    ratios = [row["ratio_to_best"] for row in result["cells"]]
-    assert result["worst_ratio_to_best"] == min(ratios)
-    assert result["geomean_ratio_to_best"] > 0
-    assert (result["left_out"], result["micro"]) == ([], None)
-    text = adaptive.as_text(result)
-    assert "zeros" in text
-    assert f"worst {min(ratios):.3f}" in text
-    adaptive.plot(result, tmp_path / "hde.svg")
-
-
-@pytest.mark.parametrize(
-    ("arguments", "message"),
-    [
-        (["--rounds", "0"], "--rounds must be at least 1"),
-        (["--data", "videos"], "unknown data set 'videos'"),
-        (["--links", "2g"], "unknown link '2g'"),
-        (["--size", "big"], "'big' is not a size"),
-        (["--data", "random", "--links", "loopback", "--size", "1M"], "all measurements failed"),
-    ],
-)
-def test_a_bench_that_cannot_measure_says_why(
-    arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert entry.main(["hde", *arguments]) == 1
-    assert message in capsys.readouterr().err

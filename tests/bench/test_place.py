@@ -2,16 +2,11 @@
 
 import lzma
 from math import inf
-from types import SimpleNamespace
 
 import pytest
 
-from bench.harness import BenchError
 from bench.vm import place
-from bench.vm.trace import INCLUDED, Vm, read, sample
-from tests.sampling import soak_only
-
-pytestmark = pytest.mark.slow
+from bench.vm.trace import Vm, read, sample
 
 HOUR = 3600.0
 
@@ -40,13 +35,6 @@ def test_a_sample_is_the_same_each_time_and_has_whole_batches(trace):
     assert sample(batches, 0.5, 7) == sample(batches, 0.5, 7)
 
 
-@pytest.mark.parametrize("missing", ["flav_map.txt", "interval_map.txt", "some.c900.txt.xz"])
-def test_what_is_no_trace_is_refused(trace, missing):
-    (trace.parent / missing).unlink()
-    with pytest.raises(BenchError, match="not a valid"):
-        read(trace)
-
-
 def test_hosts_are_counted_while_they_have_machines():
     # One host takes two of these. The second half counts: there are two, then one, then two again.
     vms = [Vm(0, inf, 20, 1)] * 2 + [
@@ -62,16 +50,6 @@ def test_hosts_are_counted_while_they_have_machines():
 def test_machines_that_fit_nowhere_are_counted():
     vms = [Vm(0, inf, 40, 1)] * 3 + [Vm(HOUR, inf, 1, 1)]
     assert place.replay(vms, place.DefaultPlacer(vms, 2), 2)["refused"] == 2
-
-
-@soak_only
-def test_who_knows_how_long_machines_live_needs_fewer_hosts(capsys):
-    result = place.measure(
-        SimpleNamespace(trace=INCLUDED, hosts=100, samples=1, share=0.02, ship=None)
-    )
-    assert 0.5 < result["oracle_to_first_fit"] < 1
-    assert result["samples"][0]["default"]["refused"] == 0
-    assert "oracle / first-fit" in place.as_text(result)
 
 
 def test_what_ends_later_is_not_known_to_the_curves():

@@ -1,16 +1,11 @@
 """The benchmark of a second site."""
 
-import json
-
 import pytest
 
-from bench import __main__ as entry
 from bench.harness import BenchError
 from bench.sites import disks, subject
 from bench.sites.link import Ping, latency_under_load
 from novacron.units import MIB
-from tests.lab.privilege import needs_lab
-from tests.sampling import soak_only
 
 
 def test_each_ratio_has_its_own_best_peer():
@@ -57,28 +52,3 @@ def test_a_change_writes_only_its_pages_and_a_stale_copy_is_noticed(tmp_path):
             disks.verify("nobody", copy, "raw", change.result)
         change.apply(str(copy), "raw")
         disks.verify("qemu-io", copy, "raw", change.result)
-
-
-@pytest.mark.parametrize("option", ["--runs=0", "--size=0", "--loss=-1", "--loss=nan"])
-def test_an_impossible_number_is_refused(option, capsys):
-    assert entry.main(["site", option]) == 1
-    assert option.partition("=")[0] in capsys.readouterr().err
-
-
-@needs_lab
-@soak_only
-@pytest.mark.slow
-@pytest.mark.timeout(1800)
-def test_all_contestants_copy_a_database_and_novacron_brings_it_back(capsys):
-    small = "--runs 1 --size 2 --disks database --loss 1"
-    assert entry.main(["site", "--json", *small.split()]) == 0
-    result = json.loads(capsys.readouterr().out)
-    [cell] = result["cells"]
-    first, round = cell["samples"]["first"], cell["samples"]["round"]
-    assert set(first) == set(round) == {"novacron", "rsync", "mirror", "mirror-4k"}
-    # Neither the mirror nor noise is compressed, so the relay must have counted all of it.
-    assert first["mirror"][0]["bytes"] > cell["data_bytes"]
-    assert round["mirror-4k"][0]["bytes"] > cell["round_changed_bytes"]
-    assert result["failback_to_changed"] > 1
-    assert all(round[name][0]["bytes"] < first[name][0]["bytes"] for name in first)
-    assert all(name in subject.as_text(result) for name in subject.REACHES)

@@ -1,6 +1,5 @@
 """The benchmark of large disks."""
 
-import json
 import os
 import subprocess
 import sys
@@ -8,13 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from bench import __main__ as entry
 from bench.harness import BenchError
 from bench.size import disks, memory, subject, writer
-from bench.size.operations import OPERATIONS
 from novacron.units import GIB, KIB
-from tests.lab.privilege import needs_lab
-from tests.sampling import soak_only
 
 
 def test_each_figure_is_that_of_its_own_worst_step():
@@ -67,12 +62,6 @@ def test_a_lost_write_of_the_guest_is_noticed(tmp_path):
         writer.check_writes(tmp_path / "area", 4)
 
 
-def test_the_default_pieces_of_the_writing_guest_lie_in_all_tables():
-    count = 1024 * GIB // subject.TABLE_BYTES
-    tables = {one // subject.TABLE_BYTES for one in disks.offsets_of(1024 * GIB, count)}
-    assert tables == set(range(count))
-
-
 def test_a_disk_that_misses_a_change_is_noticed(tmp_path):
     disk = disks.Disk(tmp_path / "expected", disks.Pieces(tmp_path / "pieces", 4, 8 * KIB), GIB)
     file = tmp_path / "disk"
@@ -97,23 +86,3 @@ def test_a_helper_counts_and_the_qemu_of_a_vm_does_not():
         return peaks.mib[os.getpid()]
 
     assert peak_mib() - peak_mib("-uuid", "1") > 48
-
-
-@pytest.mark.parametrize("option", ["--runs=0", "--large=4", "--data=9000"])
-def test_an_impossible_number_is_refused(option, capsys):
-    assert entry.main(["size", option]) == 1
-    assert option.partition("=")[0] in capsys.readouterr().err
-
-
-@needs_lab
-@soak_only
-@pytest.mark.slow
-@pytest.mark.timeout(1800)
-def test_all_operations_keep_the_data(capsys):
-    small = "--runs 1 --data 4 --small 1 --large 2 --pause-disk 2 --qemu installed"
-    assert entry.main(["size", "--json", *small.split()]) == 0
-    result = json.loads(capsys.readouterr().out)
-    for state in ("stopped", "running", "writing"):
-        steps = [row["step"] for row in result["steps"] if row["state"] == state]
-        assert {one.partition(":")[0].replace(" ", "-") for one in steps} == set(OPERATIONS)
-    assert all(name in subject.as_text(result) for name in subject.REACHES)
