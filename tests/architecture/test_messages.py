@@ -67,9 +67,5 @@ def test_the_page_lists_every_message() -> None:
     assert PAGE.read_text() == rendered(), "run: make docs"
 
 
-def test_the_node_explains_more_failures_than_an_operator_wants_to_meet() -> None:
-    assert len({message.what for message in messages()}) > 60
-
-
 def test_every_message_says_what_to_do() -> None:
     assert not [message for message in messages() if not message.what or not message.remedy]

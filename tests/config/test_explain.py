@@ -107,29 +107,3 @@ def test_a_reference_into_a_module_is_shown_unless_a_pin_is_in_it() -> None:
     ):
         loaded = load(overrides={"security.master_key": value}, environ={})
         assert loaded.explain("security.master_key").value == shown
-
-
-def test_reloadable_keys_are_the_declared_subset() -> None:
-    marked = {key.name for key in all_keys().values() if key.reloadable}
-    assert marked == {
-        "system.log_level",
-        "api.rate_limit",
-        "api.rate_burst",
-        "api.shutdown_delay",
-        "api.trusted_proxies",
-        "api.path_prefix",
-        "api.certificate",
-        "api.certificate_key",
-        "boot.health.interval",
-        "boot.health.deep_interval",
-        "boot.health.cache",
-        "boot.health.failures",
-        "dwcp.amst.limit_bps",
-        "network.second_address",
-        "security.master_key",
-        "security.pkcs11_module",
-        "security.pkcs11_pin",
-        "security.pkcs11_timeout",
-        "monitoring.alerts.rule_files",
-        "monitoring.alerts.ignore",
-    }

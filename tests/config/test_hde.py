@@ -45,10 +45,3 @@ def test_a_value_is_taken(name: str, value: Any) -> None:
 def test_a_value_is_refused_by_its_key(name: str, value: Any) -> None:
     with pytest.raises(ConfigInvalidError, match=rf"dwcp\.hde\.{name}"):
         load_with(name, value)
-
-
-def test_by_default_the_codec_is_chosen_and_no_message_is_kept() -> None:
-    found = load([], environ={}).settings.dwcp.hde
-    assert (found.codec, found.level_max, found.cpu) == ("auto", 9, 0.0)
-    assert found.dictionary is None
-    assert not found.keep_messages

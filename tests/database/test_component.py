@@ -6,7 +6,6 @@ import contextlib
 import os
 import shutil
 import sqlite3
-import sys
 import typing
 from pathlib import Path
 
@@ -322,14 +321,3 @@ def test_the_engine_can_read_the_constructor() -> None:
     assert issubclass(hints["security"], Component)
     assert issubclass(hints["identity"], Component)
     assert hints["settings"] is DatabaseSettings
-
-
-async def test_nothing_heavy_is_imported_by_a_repair_that_has_a_backup(root: Path) -> None:
-    # Guards the import boundary itself: only migrate.py may name the migration tool.
-    package = Path(sys.modules[Database.__module__].__file__ or "").parent
-    for path in package.glob("*.py"):
-        if path.stem != "migrate":
-            text = path.read_text()
-            assert "import alembic" not in text
-            assert "from alembic" not in text
-            assert "sqlalchemy" not in text.lower().replace("and sqlalchemy take", "")

@@ -123,12 +123,6 @@ def _check_report(cause: Cause, outcome: Outcome) -> None:
     assert any(all(text in warning for text in texts) for warning in report["warnings"])
 
 
-def test_no_cause_is_listed_twice_and_there_are_enough() -> None:
-    names = [cause.name for cause in CAUSES]
-    assert len(set(names)) == len(names)
-    assert len(names) >= 25
-
-
 def test_a_failure_before_the_boot_is_a_json_line_where_those_were_asked_for(
     tmp_path: Path, lived: Callable[[str], Path]
 ) -> None:

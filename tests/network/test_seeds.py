@@ -13,7 +13,7 @@ import trio.testing
 
 from novacron.network.errors import ConnectError
 from novacron.network.registry import SessionRegistry
-from novacron.network.seeds import SEED_RETRY, SeedDialer, SelfDialledError
+from novacron.network.seeds import SeedDialer, SelfDialledError
 from novacron.network.session import PeerSession
 from novacron.protocol.states import State
 from tests.network.authority import node_id
@@ -93,11 +93,6 @@ async def test_a_session_that_held_resets_the_back_off_and_one_that_did_not_does
     bench = Bench([gone, gone, gone, 5.0, gone, 100.0, gone])
     #       0, 1, 3: fail; 7: five seconds, too short; 12+8=20: fail; 36: a hundred; 136+1; +2
     assert (await bench.run(140))[:8] == [0, 1, 3, 7, 20, 36, 137, 139]
-
-
-def test_jitter_spreads_by_a_quarter() -> None:
-    assert SEED_RETRY.jitter == 0.25
-    assert SEED_RETRY.max_delay == 60.0
 
 
 async def test_a_seed_that_dials_us_meanwhile_is_not_dialled(

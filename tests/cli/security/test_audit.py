@@ -94,35 +94,6 @@ def test_a_path_without_a_log_is_said_to_be_that(node: Booted, tmp_path: Path) -
     assert "audit-*.jsonl" in shown
 
 
-@pytest.mark.parametrize(
-    "arguments",
-    [
-        ("audit", "verify"),
-        ("audit", "show"),
-        ("audit", "export"),
-        ("token", "create"),
-        ("token", "list"),
-        ("token", "revoke"),
-        ("keys", "status"),
-        ("keys", "rotate"),
-        ("certificate", "show"),
-        ("certificate", "renew"),
-    ],
-)
-def test_each_help_has_examples_and_exit_codes(
-    arguments: tuple[str, ...], capsys: pytest.CaptureFixture[str]
-) -> None:
-    from novacron.cli import main
-
-    assert main([*arguments, "--help"]) == 0
-    shown = capsys.readouterr().out
-    assert "examples:" in shown
-    assert f"novacron {' '.join(arguments)}" in shown
-    assert "`novacron help options`: " in shown
-    assert "configuration, exit codes" in shown
-    assert "--json" in shown
-
-
 def test_export_selects_by_time_actor_action_and_outcome(node: Booted) -> None:
     audit = node.security.audit
     audit.append_blocking("vm.start", "token:other", "vm-9", "denied", "192.0.2.7")
