@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeVar
@@ -189,9 +190,11 @@ class Orchestration(Announcer, ObservableComponent):
         if self._has_host:
             self._has_host = False
             self.host.tasks.close()
-            for feature in self.features.values():
-                await feature.close_pools()
-            await self.host.records.close()
+            # In reverse order, and each even after another has failed or timed out.
+            async with contextlib.AsyncExitStack() as closing:
+                closing.push_async_callback(self.host.records.close)
+                for feature in reversed(self.features.values()):
+                    closing.push_async_callback(feature.close_pools)
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Report degraded health for an unavailable pool, or for a running feature's problem.

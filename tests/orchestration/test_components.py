@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import sqlite3
-from contextlib import closing
+from contextlib import closing, suppress
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 import trio
@@ -262,6 +263,28 @@ async def test_records_of_a_later_release_halt_the_boot(root):
         async with running_node(root, SETTINGS):
             pass
     assert caught.value.node.view.failure["component"] == "orchestration"
+
+
+@pytest.mark.parametrize("fault", ["error", "timeout"])
+async def test_a_pool_that_does_not_close_leaves_nothing_else_open(fault):
+    closed, stop = [], trio.CancelScope()
+
+    async def fail():
+        if fault == "error":
+            raise VmUnavailableError("injected fault")
+        stop.cancel()
+        await trio.sleep_forever()
+
+    orchestration = Orchestration(*[MagicMock()] * 6)
+    orchestration.host, orchestration._has_host = MagicMock(), True
+    orchestration.host.records.close = AsyncMock(side_effect=lambda: closed.append("records"))
+    orchestration.features = {
+        "broken": SimpleNamespace(close_pools=fail),
+        "next": SimpleNamespace(close_pools=AsyncMock(side_effect=lambda: closed.append("next"))),
+    }
+    with stop, suppress(VmUnavailableError):
+        await orchestration.shutdown()
+    assert (closed, stop.cancelled_caught) == (["next", "records"], fault == "timeout")
 
 
 async def test_a_boot_that_fails_later_starts_no_vm(root, host):

@@ -78,6 +78,7 @@ class LinkForecasts:
         self.needed = trio.Event()
         self._history = History(directory.root / "dwcp" / "links.db", directory)
         self._open = self._failing = False
+        self._stays_open = self._is_closed = False
         self._unsaved: list[tuple[str, Point]] = []
         self._observed_until: dict[str, float] = {}
         self._model: LstmModel | None = None
@@ -173,6 +174,8 @@ class LinkForecasts:
         return predictor
 
     async def load_history(self) -> None:
+        """Read the stored samples. From now on the file stays open, until :meth:`close`."""
+        self._stays_open, self._is_closed = True, False
         for peer, points in (await self.flush_and_read(RECENT_SAMPLES)).items():
             self.recent.setdefault(peer, deque(points, maxlen=RECENT_SAMPLES))
 
@@ -183,6 +186,8 @@ class LinkForecasts:
     async def flush_and_read(self, count: int) -> dict[str, list[Point]]:
         """Flush new samples and return each link's last *count*; log errors and return none."""
         async with self._file_lock:
+            if self._is_closed:
+                return {}
             try:
                 if not self._unsaved and not await trio.to_thread.run_sync(
                     presence.exists, self._history.path
@@ -202,8 +207,19 @@ class LinkForecasts:
                     logger.warning("cannot store the link bandwidth history: %s", exc)
                 self._failing = True
                 return {}
+            finally:
+                if not self._stays_open:  # The node may stop before anything would close it.
+                    await self._close_file()
 
     async def close(self) -> None:
-        await self.save()
+        """Save and close the history, which only :meth:`load_history` opens again."""
+        try:
+            await self.save()
+        finally:
+            async with self._file_lock:
+                self._is_closed = True
+                await self._close_file()
+
+    async def _close_file(self) -> None:
         self._open = False
         await self._history.close()

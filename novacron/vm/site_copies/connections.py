@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import threading
 from typing import Final, Protocol
 
@@ -22,9 +23,13 @@ class Connections:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._open: dict[Connected, None] = {}  # the least recently used first
+        self._is_closed = False
 
     def note_use(self, owner: Connected) -> None:
+        """Call it before each use of a file, with the owner's lock. Raises OSError once closed."""
         with self._lock:
+            if self._is_closed:
+                raise OSError(errno.ESHUTDOWN, "the node is stopping")
             self._open.pop(owner, None)
             self._open[owner] = None
             surplus = list(self._open)[:-MAX_IDLE]
@@ -37,6 +42,7 @@ class Connections:
 
     def close(self) -> None:
         with self._lock:
+            self._is_closed = True
             owners = list(self._open)
         for one in owners:
             one.close()

@@ -77,6 +77,7 @@ class CopyStore:
         await copy.used_bytes()
 
     async def aclose(self) -> None:
+        """Close the files for good: a later use of a copy raises VmError."""
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(self._connections.close)
 

@@ -83,6 +83,21 @@ async def test_only_full_links_are_learned_and_a_restart_forgets_nothing(running
         assert await pba.predict_rate("a", 2e7) is None
 
 
+async def test_the_history_is_left_open_only_while_the_service_runs(running, tmp_path):
+    # SQLite deletes the log when the last connection closes.
+    log = tmp_path / "dwcp" / "links.db-wal"
+    async with running(Wire("a", 1e6)) as stopped:
+        pass
+    assert (await stopped.series(), log.exists()) == ({}, False)
+    unstarted = BandwidthService(DataDirectory(tmp_path), DwcpSettings, list, list)
+    assert (list(await unstarted.series()), log.exists()) == (["a"], False)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stopped.run)  # as after a restart of the component
+        await trio.sleep(1)
+        assert (list(await stopped.series()), log.exists()) == (["a"], True)
+        nursery.cancel_scope.cancel()
+
+
 async def test_the_limit_of_the_node_is_a_part_of_the_link(running, autojump_clock):
     async with running(Wire("a", 1e6, full=False), limit_bps=10**6) as pba:
         assert await pba.predict_rate("a", 1e6)

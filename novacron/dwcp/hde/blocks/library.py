@@ -228,7 +228,9 @@ class BlockLibrary:
         INDEX_BYTES.set(self._size_bytes)
 
     def _total_size(self) -> int:
-        """Open all block indexes and return their total size in bytes."""
+        """Open all block indexes and return their total size in bytes; none once closed."""
+        if self._closed:
+            return 0
         known = {index.path for index in self._indexes.values()}
         for path in self._directory.glob("*.sqlite"):
             if path not in known and (tenant := read_tenant(path)) is not None:

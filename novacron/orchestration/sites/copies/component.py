@@ -34,6 +34,6 @@ class SiteCopies(Feature["CopyServices"]):
         return CopyServices(self.host, self.context, sites, neighbours)
 
     async def close_pools(self) -> None:
-        """Close the copies again: a round or a task that outlasts the component reopens them."""
+        """Close the copies only now: rounds and tasks use them across a restart of the component."""
         if self.loaded is not None:
             await self.loaded.holder.close()

@@ -23,7 +23,7 @@ from novacron.orchestration.sites.copies.records import COPIES, Copy
 from novacron.orchestration.sites.copies.storage_limit import StorageLimit
 from novacron.pacing import clock
 from novacron.tasks.stored_records import load_records
-from novacron.vm.errors import VmConflictError, VmNotFoundError
+from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.site_copies.copy import SiteCopy
 from novacron.vm.site_copies.store import CopyStore
 
@@ -45,6 +45,7 @@ class Holder:
         self._own, self._cluster, self._inventory = context.own, context.cluster, host.inventory
         self.limit = StorageLimit(context.cluster)
         self._stores: dict[str, CopyStore] = {}
+        self._is_closed = False
         self._held: dict[str, Copy] = {}
         self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         self._rounds: defaultdict[str, set[trio.CancelScope]] = defaultdict(set)
@@ -69,7 +70,8 @@ class Holder:
             log.warning("%s", one.notice)
 
     async def close(self) -> None:
-        for store in list(self._stores.values()):
+        self._is_closed = True
+        for store in self._stores.values():
             await store.aclose()
 
     def _own_keys(self, keys: Iterable[str]) -> list[str]:
@@ -81,6 +83,10 @@ class Holder:
         ]
 
     def store(self, pool: str) -> CopyStore:
+        if self._is_closed:
+            raise VmUnavailableError(
+                f"cannot use the copies in pool {pool}", why="the node is stopping"
+            )
         if pool not in self._stores:
             self._stores[pool] = CopyStore(self._pools, pool)
         return self._stores[pool]

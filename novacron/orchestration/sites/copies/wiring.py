@@ -35,6 +35,3 @@ class CopyServices(FeatureServices):
 
     def background_work(self) -> Sequence[BackgroundWork]:
         return (self.holder.controller,)
-
-    async def leave(self) -> None:
-        await self.holder.close()

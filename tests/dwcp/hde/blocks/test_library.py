@@ -65,6 +65,17 @@ async def test_a_received_file_is_indexed_for_its_tenant_alone(tmp_path: Path) -
         assert statistics["index_bytes"] > 0
 
 
+async def test_a_closed_library_opens_no_index_again(tmp_path: Path) -> None:
+    path = make(tmp_path / "a", MIB)
+    async with running(tmp_path) as library:
+        await library.index_file("acme", str(path))
+        assert known(library, "acme", path)
+    await library.index_file("acme", str(path))
+    assert library.index_statistics() == []
+    # SQLite deletes the log when the last connection closes.
+    assert not any((tmp_path / "blocks").glob("*-wal"))
+
+
 async def test_small_files_and_those_that_are_gone_are_left_out(tmp_path: Path) -> None:
     async with running(tmp_path) as library:
         library.queue_file("acme", str(make(tmp_path / "small", 1000)), 1000)

@@ -1,4 +1,4 @@
-"""A round that is displaced while it waits for its copy."""
+"""A round that is displaced while it waits for its copy, or that comes too late."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from novacron.orchestration.sites.copies.holder import Holder
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmConflictError, VmUnavailableError
 
 
 async def test_a_round_that_is_displaced_before_it_begins_gets_an_error_that_says_so():
@@ -29,3 +29,10 @@ async def test_a_round_that_is_displaced_before_it_begins_gets_an_error_that_say
         with pytest.raises(VmConflictError, match="the round was interrupted"):
             async with holder.writing(MagicMock(), "p/v"):
                 pytest.fail("it has no copy to write to")
+
+
+async def test_a_closed_holder_makes_no_store_that_nothing_would_close():
+    holder = Holder(MagicMock(), MagicMock())
+    await holder.close()
+    with pytest.raises(VmUnavailableError, match="the node is stopping"):
+        holder.store("local")

@@ -322,6 +322,10 @@ async def test_few_files_are_open_however_many_copies_and_parts_there_are(store,
     assert not db.copy.history.fold(), "it opens no base for which it has no rows"
     await store.aclose()
     assert open_files() == []
+    for late_use in (db.copy.history.rounds, db.copy.scope.block_index.clear):
+        with pytest.raises(VmError, match="the node is stopping"):
+            await db.copy.run(late_use)
+    assert open_files() == []
 
 
 async def test_a_receiver_that_only_pings_does_not_hold_the_round(autojump_clock):
