@@ -71,6 +71,11 @@ gc.set_threshold(50_000)
 os.environ.pop("PYTHONHASHSEED", None)
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    # As a plugin, since the hooks of this file are not called for the session's fixtures.
+    config.pluginmanager.import_plugin("tests.sqlite_leaks")
+
+
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_setupnodes() -> None:
     """Give the workers a fixed order of sets of strings, which a simulation needs to replay."""
