@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-import novacron
 from novacron.durable import make_directory
+from tests.architecture.tree import sources_with
 
 
 @pytest.fixture
@@ -32,7 +32,7 @@ def test_a_directory_and_those_above_it_are_made_with_their_mode_whatever_the_um
 def test_nobody_makes_directories_above_another_one_in_any_other_way() -> None:
     others = [
         str(path)
-        for path in Path(novacron.__file__).parent.rglob("*.py")
-        if re.search(r"parents=True|\bmakedirs\(", path.read_text()) and path.name != "durable.py"
+        for path, source in sources_with("parents=True", "makedirs(").items()
+        if re.search(r"parents=True|\bmakedirs\(", source) and path.name != "durable.py"
     ]
     assert others == []

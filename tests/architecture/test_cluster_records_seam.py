@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import ast
+from pathlib import Path
 
-from tests.architecture.tree import ROOT
+from tests.architecture.tree import sources_with
 
-ORCHESTRATION = ROOT / "novacron" / "orchestration"
+ORCHESTRATION = Path("novacron/orchestration")
 ONLY_IN_CLUSTER_RECORDS = {"subscribe", "subscribe_reload", "unsubscribe", "started_service"}
 
 
 def test_only_cluster_records_subscribes_or_asks_whether_the_state_has_started() -> None:
     users = {
         str(path.relative_to(ORCHESTRATION))
-        for path in ORCHESTRATION.rglob("*.py")
-        for node in ast.walk(ast.parse(path.read_text()))
+        for path, source in sources_with(*ONLY_IN_CLUSTER_RECORDS).items()
+        if path.is_relative_to(ORCHESTRATION)
+        for node in ast.walk(ast.parse(source))
         if isinstance(node, ast.Attribute) and node.attr in ONLY_IN_CLUSTER_RECORDS
     }
     assert users == {"frame/cluster_records.py"}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-from functools import cache
 from pathlib import Path
 from types import ModuleType
 
@@ -12,19 +11,14 @@ import pytest
 from novacron.orchestration.host import admission
 from novacron.orchestration.scheduler import planner, resolver
 from novacron.orchestration.vms import provisioner
-from tests.architecture.tree import ROOT, python_files
-
-
-@cache
-def sources() -> dict[Path, str]:
-    return {path: (ROOT / path).read_text() for path in python_files("novacron")}
+from tests.architecture.tree import sources_with
 
 
 def places(*parts: str) -> set[tuple[str, str]]:
     """The modules and functions with a call whose text has all of *parts*."""
     found = set()
-    for path, source in sources().items():
-        for function in ast.walk(ast.parse(source)) if parts[0] in source else ():
+    for path, source in sources_with(parts[0]).items():
+        for function in ast.walk(ast.parse(source)):
             if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
                 calls = (
                     ast.unparse(one) for one in ast.walk(function) if isinstance(one, ast.Call)

@@ -10,7 +10,7 @@ import pytest
 from novacron.vm.devices.device import OptionalDevice
 from novacron.vm.devices.registry import OPTIONAL_DEVICES
 from novacron.vm.settings import SETTINGS
-from tests.architecture.tree import ROOT, python_files
+from tests.architecture.tree import product_sources
 
 REGISTRY = Path("novacron/vm/devices/registry.py")
 HOLD_NO_VM = (Path("novacron/cli"), Path("novacron/vm/foreign"), Path("novacron/vm/sources"))
@@ -97,10 +97,10 @@ def test_the_search_allows_declaring_and_setting(line: str) -> None:
 def test_nothing_outside_a_device_asks_for_it(device: OptionalDevice) -> None:
     own = Path(*type(device).__module__.split(".")).with_suffix(".py")
     found = []
-    for path in python_files("novacron"):
-        source = (ROOT / path).read_text()
-        is_outside = path != own and not any(map(path.is_relative_to, HOLD_NO_VM))
-        if is_outside and device.setting in source.lower():
+    for path, source in product_sources().items():
+        if device.setting in source.lower() and not any(
+            map(path.is_relative_to, (own, *HOLD_NO_VM))
+        ):
             lines = source.splitlines()
             found += [(path, lines[n - 1]) for n in questions(source, device.setting)]
     listing = (f"from {type(device).__module__} import", "OPTIONAL_DEVICES")

@@ -44,6 +44,7 @@ TUNING_LOG = re.compile(
 DOCUMENTS = [path for path in files() if path.suffix == ".md"]
 
 
+@cache
 def anchors(text: str) -> set[str]:
     """The anchors of a page's headings, built as repository browsers build them."""
     found: set[str] = set()
@@ -58,6 +59,11 @@ def anchors(text: str) -> set[str]:
     return found
 
 
+@cache
+def read_page(file: Path) -> str:
+    return file.read_text()
+
+
 def broken_links(page: Path, text: str) -> list[str]:
     """Links of *page* that lead to no file, or to no heading in it."""
     broken = []
@@ -69,7 +75,7 @@ def broken_links(page: Path, text: str) -> list[str]:
         if name and not file.exists():
             broken.append(target)
             continue
-        headings = text if not name else file.read_text() if file.suffix == ".md" else None
+        headings = text if not name else read_page(file) if file.suffix == ".md" else None
         if anchor and headings is not None and anchor not in anchors(headings):
             broken.append(target)
     return broken
@@ -130,7 +136,7 @@ def test_no_diagram_needs_a_script_to_be_drawn() -> None:
 
 
 def hand_written(page: Path) -> str:
-    text = (ROOT / page).read_text()
+    text = read_page(ROOT / page)
     return "" if GENERATED_PAGE.match(text) else text
 
 

@@ -10,9 +10,8 @@ import pytest
 
 from novacron.errors import MISSING_KINDS, VmConflictError, VmNotFoundError, missing_of
 from novacron.tasks.references import MISSING_BY_WORD
-from tests.architecture.tree import ROOT
+from tests.architecture.tree import ROOT, sources_with
 
-SOURCES = {path: path.read_text() for path in (ROOT / "novacron").rglob("*.py")}
 KINDS = set(MISSING_KINDS) - {"unknown"}
 LOOKUPS = {"unknown_error": 0, "find": 3, "_by_name_or_id": 2}
 """The functions that derive the kind from an argument, and its position."""
@@ -48,13 +47,13 @@ def faults(source: str, classes: set[str]) -> Iterator[int]:
 
 
 def test_every_not_found_error_has_a_kind() -> None:
-    classes = classes_without_kind([*SOURCES.values()])
+    classes = classes_without_kind([*sources_with("class ").values()])
     assert "VmNotFoundError" in classes
-    mention = re.compile("|".join([*classes, r"references import"]))
     found = [
-        f"{path.relative_to(ROOT)}:{line}"
-        for path, source in SOURCES.items()
-        if mention.search(source)
+        f"{path}:{line}"
+        for path, source in sources_with(
+            *(f"{name}(" for name in classes), "references import"
+        ).items()
         for line in faults(source, classes)
     ]
     assert found == []

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import ast
-from functools import cache
 
-from tests.architecture.tree import ROOT, python_files
+from tests.architecture.tree import mentions, sources_with
 
 INPUTS = "novacron.placement.hosts"
 CANDIDATES = "orchestration/scheduler/candidates.py"
@@ -14,20 +13,18 @@ CLUSTER_TEST = "orchestration/checks/selftest/boots.py"
 """It reports what a host lacks, and places no VM by that."""
 
 
-@cache
-def trees() -> dict[str, ast.Module]:
-    """The modules that have to do with placement, or with the status of hosts."""
-    sources = {path: (ROOT / path).read_text() for path in python_files("novacron")}
+def trees(*words: str) -> dict[str, ast.Module]:
+    """The modules with any of *words* that have to do with placement, or with the status of hosts."""
     return {
         "/".join(path.parts[1:]): ast.parse(source)
-        for path, source in sources.items()
-        if any(word in source for word in ("novacron.placement", "HostStatus", "eighbour"))
+        for path, source in sources_with(*words).items()
+        if mentions(source, ("novacron.placement", "HostStatus", "eighbour"))
     }
 
 
 def builders_of(name: str) -> set[str]:
     found = set()
-    for path, tree in trees().items():
+    for path, tree in trees(f"{name}(", f"{name} as ").items():
         aliases = {f"hosts.{name}"} | {
             alias.asname or name
             for node in ast.walk(tree)
@@ -44,7 +41,7 @@ def builders_of(name: str) -> set[str]:
 def readers_of(*attributes: str) -> set[str]:
     return {
         path
-        for path, tree in trees().items()
+        for path, tree in trees(*(f".{name}" for name in attributes)).items()
         for node in ast.walk(tree)
         if isinstance(node, ast.Attribute) and node.attr in attributes
     }
@@ -71,7 +68,7 @@ def test_only_the_rules_compare_a_hosts_packages_and_address_width_with_a_vms() 
 def test_only_placement_works_out_a_hosts_cpu_features() -> None:
     importers = {
         path
-        for path, tree in trees().items()
+        for path, tree in trees("possible_features").items()
         for node in ast.walk(tree)
         if isinstance(node, ast.alias) and node.name == "possible_features"
     }

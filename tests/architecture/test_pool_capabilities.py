@@ -6,7 +6,6 @@ To do one thing in two ways is not among them: give ``PoolDriver`` a method that
 from __future__ import annotations
 
 import ast
-import re
 from collections import Counter
 from collections.abc import Iterator
 
@@ -14,7 +13,7 @@ import pytest
 
 from novacron.vm.storage import allocation, drivers
 from novacron.vm.storage.pool import Capabilities, Pool
-from tests.architecture.tree import ROOT, python_files
+from tests.architecture.tree import mentions, product_sources
 
 SHORTHANDS = {
     allocation.is_thick.__name__: "thin_overlays",
@@ -123,7 +122,7 @@ def questions(source: str) -> Iterator[tuple[str, str]]:
         for child in ast.iter_child_nodes(node):
             yield from search(child, place, in_function)
 
-    if re.search("|".join(ASKS_FOR), source):  # Parsing the other files too would take seconds.
+    if mentions(source, ASKS_FOR):  # Parsing the other files too would take seconds.
         yield from search(ast.parse(source), "", False)
 
 
@@ -154,7 +153,7 @@ def test_the_search_finds_each_way_to_ask(line: str, capability: str) -> None:
 
 
 def test_every_question_about_a_capability_has_its_reason() -> None:
-    sources = ((ROOT / path).read_text() for path in python_files("novacron"))
+    sources = product_sources().values()
     asked = Counter(question for source in sources for question in questions(source))
     assert not asked - listed_questions(), "let the driver do it, unless one of REASONS applies"
     assert not listed_questions() - asked, "remove these from REASONS"

@@ -4,48 +4,44 @@ from __future__ import annotations
 
 import ast
 import re
-from functools import cache
 from typing import TypeGuard
 
 import pytest
 
-from tests.architecture.tree import ROOT, python_files
+from tests.architecture.tree import product_sources, sources_with
 
 MARKS = {
     "mountinfo": (r"/mountinfo\b|\[0-7\]\{3\}|\\\\040", "novacron/system/mountinfo.py"),
     "SFTP": (r"""["'][>!](?:IBI|LBL)["']|SSH_FXP|_OPENDIR\b|_READDIR\b""", "novacron/vm/sftp.py"),
     "NBD": (r"(?i)NBDMAGIC|IHAVEOPT|0x25609513|0x67446698|0x668E33EF", "novacron/vm/nbd_wire.py"),
-    "NBD client": (r"\bREQUEST\.pack\(", "novacron/vm/storage/nbd.py"),
-    "NBD server": (r"\bwire\.REQUEST\.unpack\(", "novacron/vm/nbd_server.py"),
+    "NBD client": (r"REQUEST(?<!\wREQUEST)\.pack\(", "novacron/vm/storage/nbd.py"),
+    "NBD server": (r"wire(?<!\wwire)\.REQUEST\.unpack\(", "novacron/vm/nbd_server.py"),
     "the proxy for etcd": (
         r'= "CONNECT"|b"CONNECT |b"Proxy-Authorization',
         "novacron/cluster/state/voters/proxy.py",
     ),
 }
-"""By protocol: a pattern that its code contains, and the one module that may contain it."""
+"""By protocol: a pattern that its code contains, and the one module that may contain it.
 
-
-@cache
-def sources() -> dict[str, str]:
-    return {str(path): (ROOT / path).read_text() for path in python_files("novacron")}
+A pattern that starts with a letter is found many times faster than one that starts with a boundary.
+"""
 
 
 @pytest.mark.parametrize("protocol", MARKS)
 def test_one_module_speaks_each_protocol(protocol: str) -> None:
     pattern, home = MARKS[protocol]
-    assert [path for path, text in sources().items() if re.search(pattern, text)] == [home]
+    assert [str(one) for one, text in product_sources().items() if re.search(pattern, text)] == [
+        home
+    ]
 
 
 def test_one_loop_balances_vms_automatically() -> None:
-    def files_with(*patterns: str) -> list[str]:
-        found = (
-            path for path, text in sources().items() if all(re.search(p, text) for p in patterns)
-        )
-        return [path.rpartition("/")[2] for path in found]
+    def files_with(word: str, pattern: str) -> list[str]:
+        return [path.name for path, text in sources_with(word).items() if re.search(pattern, text)]
 
-    assert files_with(r"\.next_migration\(", r"\b(?:Controller|Loop)\(") == ["automatic.py"]
-    assert files_with(r"settings\.rebalance_after\b") == ["fill_limit.py"]
-    assert files_with(r"\bFillLimitPolicy\(") == ["automatic.py"]
+    assert files_with(".next_migration(", r"\b(?:Controller|Loop)\(") == ["automatic.py"]
+    assert files_with("rebalance_after", r"settings\.rebalance_after\b") == ["fill_limit.py"]
+    assert files_with("FillLimitPolicy(", r"\bFillLimitPolicy\(") == ["automatic.py"]
 
 
 DELAY = re.compile(r"pause|delay|wait|backoff|retry|interval|seconds", re.IGNORECASE)
@@ -54,7 +50,8 @@ MAY_GROW = re.compile(r"\*\*|\*=|\b(?:2|2\.0|1\.5) \* |\* (?:2|2\.0|1\.5)\b")
 
 def growing_delays(source: str) -> list[int]:
     """Return the lines that multiply a delay by a power, or set it to a multiple of itself."""
-    if not any(MAY_GROW.search(line) and DELAY.search(line) for line in source.splitlines()):
+    products = (line for line in source.splitlines() if "*" in line)
+    if not any(MAY_GROW.search(line) and DELAY.search(line) for line in products):
         return []  # Most files are spared the parser.
     return [node.lineno for node in ast.walk(ast.parse(source)) if _grows_a_delay(node)]
 
@@ -103,5 +100,6 @@ def test_a_back_off_is_seen_in_each_usual_form(line: str, grows: bool) -> None:
 
 
 def test_every_back_off_comes_from_the_retry_module() -> None:
-    found = {path: lines for path, text in sources().items() if (lines := growing_delays(text))}
+    sources = product_sources().items()
+    found = {str(path): lines for path, text in sources if (lines := growing_delays(text))}
     assert list(found) == ["novacron/pacing/retry.py"], found

@@ -10,7 +10,7 @@ from typing import get_args
 from novacron.orchestration.host import run_state
 from novacron.orchestration.host.power import VmPower
 from novacron.vm.spec import Move
-from tests.architecture.tree import ROOT, python_files
+from tests.architecture.tree import ROOT, sources_with
 
 MOVE_STATES = frozenset(get_args(Move.model_fields["state"].annotation))
 READS_MOVE_STATES = {"spec.py", "vm_catalog/records.py"}
@@ -44,12 +44,12 @@ def test_the_search_finds_each_test_of_a_migrations_state() -> None:
 
 def test_only_the_vm_interprets_the_state_of_its_migration() -> None:
     """Ask ``Vm.is_migrating``, ``is_arriving`` or ``is_leaving``, or ``Move.has_arrived``."""
+    quoted = (state + quote for state in MOVE_STATES for quote in "'\"")
     found = [
         f"{path}:{line}"
-        for path in python_files("novacron")
+        for path, source in sources_with(*quoted).items()
         if not any(map(path.match, READS_MOVE_STATES))
-        and any(state in (ROOT / path).read_text() for state in MOVE_STATES)
-        for line in move_state_tests((ROOT / path).read_text())
+        for line in move_state_tests(source)
     ]
     assert found == []
 
@@ -63,7 +63,7 @@ def ways_to_change_a_run_state(source: str) -> list[int]:
                 parts = {*f"{getattr(node, 'module', '')}.{alias.name}".split(".")}
                 if parts & {"run_state", "run_table"} and alias.name not in FOR_FEATURES:
                     lines.append(node.lineno)
-        elif isinstance(node, ast.Attribute) and ast.unparse(node).endswith("power._states"):
+        elif getattr(node, "attr", "") == "_states" and ast.unparse(node).endswith("power._states"):
             lines.append(node.lineno)
     return lines
 
@@ -99,10 +99,9 @@ def test_no_feature_changes_a_run_state() -> None:
     """Ask ``VmPower.state``, and report to ``VmPower``, which applies the step."""
     found = [
         f"{path}:{line}"
-        for path in python_files("novacron")
+        for path, source in sources_with("run_state", "run_table", "._states").items()
         if (ROOT / path).parent != Path(run_state.__file__).resolve().parent
-        and any(word in (ROOT / path).read_text() for word in ("run_state", "run_table", "_states"))
-        for line in ways_to_change_a_run_state((ROOT / path).read_text())
+        for line in ways_to_change_a_run_state(source)
     ]
     assert found == []
 

@@ -8,27 +8,23 @@ from pathlib import Path
 
 import pytest
 
-from tests.architecture.tree import ROOT, files, python_files, text_of
+from tests.architecture.tree import ROOT, files, mentions, product_sources, python_files, text_of
 
 FORBIDDEN_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "misc"}
 
 # Spelled apart, so that this file does not trip over itself.
-UNFINISHED = re.compile(
-    r"\b(?:" + "|".join(["TO" + "DO", "FIX" + "ME", "X" + "XX", "HA" + "CK"]) + r")\b"
-    r"|" + "NotImplemented" + r"Error|not yet " + r"implemented",
-)
-FOREIGN = re.compile(
-    "|".join(
-        [
-            r"(?<![\w.])/(?:wo" + r"rk|fa" + r"rm)/\w",
-            r"(?<![\w.])/(?:ro" + r"ot|ho" + r"me)/(?!\.\.\.)\w+/",
-            r"py" + r"pi\.org",
-            r"python" + r"hosted\.org",
-            r"deb\.debian" + r"\.org",
-            r"npm" + r"js\.org",
-        ]
-    )
-)
+# Each text has the pattern in which it counts. Only files with the text are searched for that.
+UNFINISHED = {
+    **dict.fromkeys(["TO" + "DO", "FIX" + "ME", "X" + "XX", "HA" + "CK"], r"\b{}\b"),
+    **dict.fromkeys(["NotImplemented" + "Error", "not yet " + "implemented"], "{}"),
+}
+FOREIGN = {
+    **dict.fromkeys(["/wo" + "rk/", "/fa" + "rm/"], r"(?<![\w.]){}\w"),
+    **dict.fromkeys(["/ro" + "ot/", "/ho" + "me/"], r"(?<![\w.]){}(?!\.\.\.)\w+/"),
+    **dict.fromkeys(
+        [f"{name}.org" for name in ("pypi", "pythonhosted", "deb.debian", "npmjs")], "{}"
+    ),
+}
 
 # Calls that stop the event loop, and where one stands in a worker thread or before Trio runs.
 BLOCKING = {
@@ -50,12 +46,12 @@ BLOCKING = {
     "input",
     "asyncio.run",
 }
-MAY_BLOCK = re.compile(
-    "|".join(
-        rf"(?:import|from) {name.partition('.')[0]}\b" if "." in name else rf"{name}\("
-        for name in BLOCKING
-    )
-)
+BLOCKING_MODULES = {name.rsplit(".", up)[0] for name in BLOCKING if "." in name for up in (1, 2)}
+MAY_BLOCK = {
+    *(f"{name}(" for name in BLOCKING),
+    *(form.format(name) for name in BLOCKING_MODULES for form in ("from {} import", "{} as ")),
+}
+"""A call is either spelled out, or its name comes from one of these imports."""
 IN_A_WORKER = "runs in a worker thread, as its caller's docstring says"
 IN_THE_SERVICE = "the network service has no event loop; the node calls it in a worker thread"
 IN_THE_LVM_SERVICE = "the LVM service has no event loop"
@@ -142,7 +138,7 @@ def _imported_names(tree: ast.AST) -> dict[str, str]:
 
 def blocking_calls(source: str) -> list[tuple[int, str]]:
     """Line and dotted name of each call in *source* that would stop the event loop."""
-    if not MAY_BLOCK.search(source):  # Most files are spared the parser.
+    if not mentions(source, MAY_BLOCK):  # Most files are spared the parser.
         return []
     tree = ast.parse(source)
     names = _imported_names(tree)
@@ -159,13 +155,20 @@ def blocking_calls(source: str) -> list[tuple[int, str]]:
 def test_a_blocking_call_is_seen_under_any_name() -> None:
     source = "import time as t\nfrom subprocess import run as go\nt.sleep(1)\ngo([])\ntrio.sleep(1)"
     assert blocking_calls(source) == [(3, "time.sleep"), (4, "subprocess.run")]
+    for source in (
+        "import urllib.request; urllib.request.urlopen(url)",
+        "import os, urllib.request as web; web.urlopen(url)",
+        "from urllib import request; request.urlopen(url)",
+        "from urllib.request import urlopen; urlopen(url)",
+    ):
+        assert blocking_calls(source) == [(1, "urllib.request.urlopen")]
 
 
 def test_nothing_in_the_node_stops_the_event_loop() -> None:
     found = {
         (str(path), name): line
-        for path in python_files("novacron")
-        for line, name in blocking_calls((ROOT / path).read_text())
+        for path, source in product_sources().items()
+        for line, name in blocking_calls(source)
     }
     unexplained = {where: line for where, line in found.items() if where not in ALLOWED_BLOCKING}
     assert not unexplained
@@ -180,14 +183,18 @@ def test_modules_are_named_after_what_they_hold() -> None:
     ]
 
 
-def _lines_matching(pattern: re.Pattern[str], paths: list[Path]) -> list[str]:
+def _lines_with(marks: dict[str, str], text: str) -> list[str]:
     return [
-        f"{path}:{number}: {line.strip()[:120]}"
-        for path in paths
-        if (text := text_of(path)) is not None and pattern.search(text)
+        f"{number}: {line.strip()[:120]}"
+        for mark, pattern in marks.items()
+        if mark in text
         for number, line in enumerate(text.splitlines(), 1)
-        if pattern.search(line)
+        if mark in line and re.search(pattern.format(re.escape(mark)), line)
     ]
+
+
+def _lines_matching(marks: dict[str, str], paths: list[Path]) -> list[str]:
+    return [f"{path}:{line}" for path in paths for line in _lines_with(marks, text_of(path) or "")]
 
 
 def test_nothing_is_left_unfinished() -> None:
@@ -210,13 +217,12 @@ def test_no_file_names_a_machine_or_a_package_registry() -> None:
     ],
 )
 def test_the_search_finds_only_paths_of_a_particular_machine(line: str, caught: bool) -> None:
-    assert bool(FOREIGN.search(line)) is caught
+    assert bool(_lines_with(FOREIGN, line)) is caught
 
 
 def test_only_the_native_package_imports_the_compiled_module() -> None:
     importers = set()
-    for path in python_files("novacron"):
-        source = (ROOT / path).read_text()
+    for path, source in product_sources().items():
         if path.parent == Path("novacron/_native") or "_nc" not in source:
             continue
         for node in ast.walk(ast.parse(source)):
@@ -246,7 +252,7 @@ MIRRORS_NO_PACKAGE = {
     "lab",
     "packaging",
     "bench",
-    "gate",
+    "suites",
     "guest",
     "guides",
     "host",

@@ -14,13 +14,14 @@ from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.registry import DRIVERS
-from tests.architecture.tree import ROOT, python_files
+from tests.architecture.tree import mentions, product_sources
 
 STORAGE_INTERNALS = tuple(
     f"novacron.vm.storage.{name}"
     for name in ("block_jobs", "directory", "files", "qcow2", "qemu_img")
 )
 DISK_PATHS = {"volume_file_paths", "new_temp_path", "path_of", "path", "vms", "images", "incoming"}
+MAY_TAKE_A_PATH = re.compile(rf"\.(?:{'|'.join(DISK_PATHS)})\b")
 HOLDERS = ("pool", "home", "hypervisor", "driver")
 REPORT_DIRECTORIES = {"checks/doctor/pools.py", "checks/selftest/pools.py", "storage/pools.py"}
 """They tell operators of a pool's own directory."""
@@ -42,6 +43,9 @@ RELEVANT = re.compile(r"pool|[dD]river|rbd|lvm|storage|Trash|\.product|from \.")
 
 def disk_paths(source: str) -> list[int]:
     """The lines that take a path from a pool, a driver or the hypervisor, or import storage's internals."""
+    imports = mentions(source, (*STORAGE_INTERNALS, "novacron.vm.storage import"))
+    if not (imports or MAY_TAKE_A_PATH.search(source)):  # Most files are spared the parser.
+        return []
     lines = []
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.ImportFrom):
@@ -62,6 +66,7 @@ def test_the_search_finds_each_way_to_a_path() -> None:
         "from novacron.vm.storage import qemu_img",
     ]
     assert sorted(disk_paths("\n".join([*ways, "self._inventory.vms"]))) == [1, 2, 3, 4]
+    assert all(map(disk_paths, ways))
 
 
 def test_the_search_uses_names_that_exist() -> None:
@@ -73,9 +78,9 @@ def test_the_search_uses_names_that_exist() -> None:
 def test_orchestration_handles_no_disk_path() -> None:
     found = [
         f"{path}:{line}"
-        for path in python_files("novacron")
+        for path, source in product_sources().items()
         if path.parts[1] == "orchestration" and "/".join(path.parts[2:]) not in REPORT_DIRECTORIES
-        for line in disk_paths((ROOT / path).read_text())
+        for line in disk_paths(source)
     ]
     assert found == []
 
@@ -174,7 +179,7 @@ def test_a_driver_and_its_feature_know_only_that_driver() -> None:
 def test_no_code_outside_a_driver_asks_which_kind_of_pool_it_has() -> None:
     found = [
         f"{path}:{line}"
-        for path in python_files("novacron")
-        for line in questions_about_the_kind((ROOT / path).read_text(), _module_of(path))
+        for path, source in product_sources().items()
+        for line in questions_about_the_kind(source, _module_of(path))
     ]
     assert found == []

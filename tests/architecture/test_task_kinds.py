@@ -12,7 +12,7 @@ from novacron.orchestration.host.claim_rules import Use, Verdict, use_of_task, v
 from novacron.tasks import traits
 from novacron.tasks.kinds_snapshot import SNAPSHOT
 from novacron.tasks.record import Task, TaskArguments
-from tests.architecture.tree import ROOT, python_files
+from tests.architecture.tree import ROOT, product_sources
 from tests.tasks.plain_traits import PLAIN
 from tests.waiting import DEADLINE
 from tools.generate import tasks as generator
@@ -77,9 +77,8 @@ def named_kinds(source: str, *, names_operations: bool = False) -> list[int]:
 
 def test_no_module_keeps_names_of_tasks() -> None:
     found = []
-    for path in python_files("novacron"):
-        source = (ROOT / path).read_text()
-        may_name = ".KIND" in source or any(f'"{kind}"' in source for kind in SNAPSHOT)
+    for path, source in product_sources().items():
+        may_name = ".KIND" in source or not SNAPSHOT.keys().isdisjoint(source.split('"'))
         if may_name and ROOT / path != generator.SNAPSHOT:
             names_operations = str(path).removeprefix("novacron/").startswith(NAME_OPERATIONS)
             lines = named_kinds(source, names_operations=names_operations)

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import ast
+import re
 from typing import is_typeddict
 
 from novacron import responses
 from tests.api.routes import OPERATIONS
-from tests.architecture.tree import ROOT, python_files
+from tests.architecture.tree import sources_with
 
 UNCHECKED = {"cast", "JsonObject"}
-SOURCES = {path: (ROOT / path).read_text() for path in python_files("novacron")}
+ONLY_FOR_TYPES = re.compile(r"\nif TYPE_CHECKING:(?:\n(?:    .*|$))*", re.MULTILINE)
+MAY_IMPORT = re.compile(r"novacron(?:\.| import (?:\([^)]*|.*))responses")
 
 
 def unchecked_lines(source: str) -> list[int]:
@@ -27,6 +29,8 @@ def unchecked_lines(source: str) -> list[int]:
 
 
 def imports_responses_at_run_time(source: str) -> bool:
+    if not MAY_IMPORT.search(ONLY_FOR_TYPES.sub("", source)):  # Most files are spared the parser.
+        return False
     pending: list[ast.AST] = [ast.parse(source)]
     for node in pending:
         if isinstance(node, ast.Import | ast.ImportFrom):
@@ -50,8 +54,7 @@ def test_every_handler_is_annotated_with_the_response_that_its_operation_promise
 def test_no_module_of_handlers_escapes_the_type_check() -> None:
     found = {
         str(path): unchecked_lines(source)
-        for path, source in SOURCES.items()
-        if "    @operation(" in source
+        for path, source in sources_with("    @operation(").items()
     }
     assert "novacron/api/operations/vms.py" in found
     assert {path: lines for path, lines in found.items() if lines} == {}
@@ -60,10 +63,8 @@ def test_no_module_of_handlers_escapes_the_type_check() -> None:
 def test_only_the_schemas_load_the_response_types() -> None:
     loading = {
         path.name
-        for path, source in SOURCES.items()
-        if path.parts[1] != "responses"
-        and "responses" in source
-        and imports_responses_at_run_time(source)
+        for path, source in sources_with("responses").items()
+        if path.parts[1] != "responses" and imports_responses_at_run_time(source)
     }
     assert loading == {"response_models.py", "served_openapi.py"}
 
@@ -83,4 +84,7 @@ found = untyped()  # type: ignore[assignment]
 def test_the_search_finds_planted_imports() -> None:
     assert imports_responses_at_run_time("from novacron import errors, responses")
     assert imports_responses_at_run_time("def f():\n    from novacron.responses.vms import Vm")
+    assert imports_responses_at_run_time(
+        "\nif TYPE_CHECKING:\n    import a\n\nelse:\n    from novacron import (\n responses)"
+    )
     assert not imports_responses_at_run_time("if TYPE_CHECKING:\n    import novacron.responses")

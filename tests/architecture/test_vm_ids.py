@@ -6,7 +6,7 @@ import ast
 import re
 from collections.abc import Iterator
 
-from tests.architecture.tree import ROOT, python_files
+from tests.architecture.tree import mentions, sources_with
 
 ALWAYS_IDS = {"event.subject", "task.holds", "task.holds[0]"}
 """Events and tasks are about many kinds of things, so their ids are plain text."""
@@ -77,10 +77,14 @@ MATCHER = re.compile(r'\b(best_matches|matches_vm)\(|\bfind\([^=]*?"VM",')
 
 def casts(source: str) -> Iterator[str]:
     """Yield each expression that *source* turns into a ``VmId``, or into several."""
+    if not mentions(source, ("VmId(", "map(", "cast(")):  # Most files are spared the parser.
+        return
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Call) and node.args:
-            function, first = ast.unparse(node.func), ast.unparse(node.args[0])
-            if function == "VmId" or (function in ("map", "cast") and "VmId" in first):
+            function = getattr(node.func, "id", "")
+            if function == "VmId" or (
+                function in ("map", "cast") and "VmId" in ast.unparse(node.args[0])
+            ):
                 yield ast.unparse(node.args[-1])
 
 
@@ -94,8 +98,7 @@ def test_the_searches_find_each_form() -> None:
 def test_only_listed_text_becomes_an_id() -> None:
     found = [
         f"{path}: {text}"
-        for path in python_files("novacron")
-        if "VmId" in (source := (ROOT / path).read_text())
+        for path, source in sources_with("VmId").items()
         for text in casts(source)
         if text not in ALWAYS_IDS | CASTS.get(path.stem, set())
     ]
@@ -105,7 +108,7 @@ def test_only_listed_text_becomes_an_id() -> None:
 def test_only_listed_modules_match_the_names_of_vms() -> None:
     found = {
         f"{path.parent.name}/{path.stem}"
-        for path in python_files("novacron")
-        if MATCHER.search((ROOT / path).read_text())
+        for path, source in sources_with("best_matches(", "matches_vm(", "find(").items()
+        if MATCHER.search(source)
     }
     assert found == MATCHING

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
+from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
 
@@ -20,9 +22,8 @@ def files() -> tuple[Path, ...]:
         text=True,
         timeout=120,
     ).stdout
-    return tuple(
-        sorted(Path(name) for name in set(listing.split("\0")) if name and (ROOT / name).is_file())
-    )
+    names = sorted(set(listing.split("\0")), key=lambda name: name.split("/"))
+    return tuple(Path(name) for name in names if os.path.isfile(f"{ROOT}/{name}"))
 
 
 def python_files(*folders: str) -> list[Path]:
@@ -32,6 +33,22 @@ def python_files(*folders: str) -> list[Path]:
         for path in files()
         if path.suffix == ".py" and (not folders or path.parts[0] in folders)
     ]
+
+
+@cache
+def product_sources() -> dict[Path, str]:
+    """The text of each module of the product."""
+    return {path: (ROOT / path).read_text() for path in python_files("novacron")}
+
+
+def mentions(text: str, words: Iterable[str]) -> bool:
+    """A first sieve: many times faster than a pattern with alternatives, let alone the parser."""
+    return any(word in text for word in words)
+
+
+def sources_with(*words: str) -> dict[Path, str]:
+    """The modules of the product that contain any of *words*."""
+    return {path: text for path, text in product_sources().items() if mentions(text, words)}
 
 
 def text_of(path: Path) -> str | None:

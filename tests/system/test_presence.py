@@ -7,7 +7,7 @@ import re
 import pytest
 
 from novacron.system import presence
-from tests.architecture.tree import ROOT, python_files
+from tests.architecture.tree import sources_with
 
 QUESTIONS = presence.exists, presence.is_dir, presence.is_file
 KEEPS_DATA = "cluster", "database", "dwcp", "files", "orchestration", "security", "tasks", "vm"
@@ -38,6 +38,6 @@ def test_code_that_keeps_data_does_not_ask_pathlib():
     asks = re.compile(r"(?<!\bself)(?<!\bentry)(?<!\btable)\.(exists|is_dir|is_file)\(\)")
     assert not [
         path
-        for path in python_files("novacron")
-        if path.parts[1] in KEEPS_DATA and asks.search((ROOT / path).read_text())
+        for path, source in sources_with(".exists()", ".is_dir()", ".is_file()").items()
+        if path.parts[1] in KEEPS_DATA and asks.search(source)
     ]

@@ -14,7 +14,7 @@ from novacron.system.system_calls import (
     pidfd_open,
     pidfd_send_signal,
 )
-from tests.architecture.tree import ROOT, python_files
+from tests.architecture.tree import ROOT, mentions, python_files
 
 
 @pytest.fixture(params=["as built", "without them"])
@@ -60,5 +60,10 @@ def test_only_system_calls_uses_names_that_some_python_builds_lack():
     optional = re.compile(
         r"\b(os|signal)\.(pidfd_|memfd_|MFD_|copy_file_range)|socket\.TCP_NOTSENT_LOWAT"
     )
-    users = [path.name for path in python_files() if optional.search((ROOT / path).read_text())]
+    words = (".pidfd_", ".memfd_", ".MFD_", ".copy_file_range", ".TCP_NOTSENT_LOWAT")
+    users = [
+        path.name
+        for path in python_files()
+        if mentions(source := (ROOT / path).read_text(), words) and optional.search(source)
+    ]
     assert users == ["system_calls.py"]

@@ -9,6 +9,8 @@ from __future__ import annotations
 import ast
 import functools
 import re
+from bisect import bisect_left
+from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import groupby
 from pathlib import Path
@@ -199,9 +201,12 @@ def _render_expression(node: ast.expr | None, local: dict[str, ast.expr]) -> str
 def _string_variables(function: ast.AST) -> dict[str, ast.expr]:
     """Return the variables of *function* that are assigned exactly once, to a string."""
     found: dict[str, list[ast.expr]] = {}
-    for node in ast.walk(function):
+    pending = [function]
+    for node in pending:
         if isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name):
             found.setdefault(node.targets[0].id, []).append(node.value)
+        elif not isinstance(node, ast.expr):  # An expression contains no statement.
+            pending += ast.iter_child_nodes(node)
     return {
         name: values[0]
         for name, values in found.items()
@@ -221,6 +226,18 @@ def _tidy(text: str) -> str:
     return re.sub(f"{OTHER_TEXT}( ?{OTHER_TEXT})+", OTHER_TEXT, " ".join(text.split()))
 
 
+def _nodes_on(lines: list[int], top: ast.AST) -> Iterator[ast.AST]:
+    """Like ``ast.walk``, which takes seconds, without what spans none of the sorted *lines*."""
+    pending = [top]
+    for node in pending:
+        if isinstance(node, ast.stmt | ast.expr) and node.end_lineno:
+            first = min(one.lineno for one in (node, *getattr(node, "decorator_list", ())))
+            if bisect_left(lines, first) == bisect_left(lines, node.end_lineno + 1):
+                continue
+        yield node
+        pending += ast.iter_child_nodes(node)
+
+
 def messages_in(source: str, package: str) -> set[Message]:
     """Return every error message in *source*."""
     found = set()
@@ -232,10 +249,12 @@ def messages_in(source: str, package: str) -> set[Message]:
         and isinstance(node.targets[0], ast.Name)
         and isinstance(value := _unstretched(node.value), ast.Constant | ast.JoinedStr)
     }
-    scopes = [n for n in ast.walk(tree) if isinstance(n, ast.FunctionDef | ast.AsyncFunctionDef)]
-    for scope in scopes:
+    lines = [number for number, line in enumerate(source.split("\n"), 1) if "remedy=" in line]
+    for scope in _nodes_on(lines, tree):
+        if not isinstance(scope, ast.FunctionDef | ast.AsyncFunctionDef):
+            continue
         local = constants | _string_variables(scope)
-        for call in ast.walk(scope):
+        for call in _nodes_on(lines, scope):
             if not isinstance(call, ast.Call):
                 continue
             given = {word.arg: word.value for word in call.keywords if word.arg}
@@ -257,7 +276,7 @@ def messages() -> list[Message]:
     found: set[Message] = set()
     for path in sorted((ROOT / "novacron").rglob("*.py")):
         parts = path.relative_to(ROOT / "novacron").parts
-        if len(parts) > 1 and "remedy" in (source := path.read_text()):
+        if len(parts) > 1 and "remedy=" in (source := path.read_text()):
             found |= messages_in(source, parts[0])
     return sorted(found, key=lambda one: (one.package, one.what.lower(), one.why, one.remedy))
 
