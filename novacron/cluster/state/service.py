@@ -361,10 +361,12 @@ class ClusterStateService:
     async def close(self) -> None:
         """Stop the local etcd, and close its connections and the state file."""
         self.network.unwatch_expulsions(self._record_expelled_node)
-        await self.voter.stop()
-        await self._close_connections()
-        if self.embedded is not None:
-            await self.embedded.close()
+        try:
+            await self.voter.stop()
+            await self._close_connections()
+        finally:
+            if self.embedded is not None:
+                await self.embedded.close()
 
     async def admit_learner(self, node_id: str) -> None:
         await self._maintenance.admit_learner(node_id)

@@ -217,6 +217,24 @@ async def test_a_stop_while_the_state_opens_closes_its_file(
         assert not Path(f"{opened[0].path}-wal").exists()
 
 
+async def test_a_stop_that_times_out_still_closes_the_state_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with state_nodes(tmp_path, 1) as (node,):
+        directory = DataDirectory(tmp_path / "stopped")
+        directory.root.mkdir()
+        service = ClusterStateService(
+            node.id, node.trust.security, node.trust.network, AssSettings(port=0), directory, ""
+        )
+        await service.open()
+        log = Path(f"{service.state_file}-wal")
+        assert log.exists()
+        monkeypatch.setattr(service.voter, "stop", trio.sleep_forever)
+        with trio.move_on_after(0):
+            await service.close()
+        assert not log.exists()
+
+
 async def test_an_interrupted_start_over_leaves_no_empty_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
