@@ -1,7 +1,7 @@
 """Lists the test files that take the most CPU time, with `--costs N`.
 
-A file is charged for its worker and for the processes that the worker has waited for. What outlives
-its parent, such as the QEMU of a killed node, shows only in the time of the whole stage.
+A file is charged for its worker and for the processes and forks that the worker has waited for. What
+outlives its parent, such as the QEMU of a killed node, shows only in the time of the whole stage.
 """
 
 from __future__ import annotations
@@ -12,10 +12,13 @@ from collections.abc import Generator
 
 import pytest
 
+from tests.integration import fork_server
+
 
 def _cpu_seconds() -> float:
     times = os.times()
-    return times.user + times.system + times.children_user + times.children_system
+    children = times.children_user + times.children_system + fork_server.cpu_seconds()
+    return times.user + times.system + children
 
 
 class Costs:

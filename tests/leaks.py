@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.integration import fork_server
+
 SETTLE_SECONDS = 60.0
 """Longest wait for a thread, descriptor or child that is already on its way out."""
 
@@ -52,12 +54,13 @@ def leak_check(settle: float = SETTLE_SECONDS) -> Iterator[None]:
     while True:
         gc.collect()
         running = sorted(thread.name for thread in _threads() - threads)
+        servers, connections = fork_server.kept()
         left = {
             number: target
             for number, target in _descriptors().items()
-            if descriptors.get(number) != target
+            if descriptors.get(number) != target and number not in connections
         }
-        orphans = sorted(_children() - children)
+        orphans = sorted(_children() - children - set(map(str, servers)))
         if not (running or left or orphans) or time.monotonic() > give_up:
             break
         time.sleep(0.01)

@@ -85,7 +85,7 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     (root / "node.json").write_text(json.dumps({"system": {"data_dir": str(root / "data")}}))
     store_vm(root / "data")
     options = ("--config", str(root / "node.json"), "--modules", str(root / "modules.json"))
-    with NodeProcess(root / "data", *options) as node:
+    with NodeProcess(root / "data", *options, fresh=True) as node:
         node.wait_ready()
         wait_until((root / "modules.json").exists)
         yield root
@@ -106,7 +106,7 @@ def test_a_node_with_a_cluster_state_leaves_migration_and_the_scheduler_for_late
 ) -> None:
     boot_once(tmp_path / "data")
     DataDirectory(tmp_path / "data").state.mkdir()
-    boot_once(tmp_path / "data", "--modules", str(tmp_path / "modules.json"))
+    boot_once(tmp_path / "data", "--modules", str(tmp_path / "modules.json"), fresh=True)
     modules = json.loads((tmp_path / "modules.json").read_bytes())
     assert "novacron.orchestration.fence.wiring" in modules
     assert below(modules, NOT_AT_A_MEMBERS_BOOT) == []

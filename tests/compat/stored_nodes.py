@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import signal
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -17,7 +16,8 @@ from typing import Any
 from bench.lab.netns import Namespace
 from tests.compat.enclosure import ROOT
 from tests.compat.rest import call
-from tests.integration.node_process import REPOSITORY, NodeProcess
+from tests.integration.fork_server import run_forked
+from tests.integration.node_process import NodeProcess
 from tests.integration.two_nodes import digest
 from tests.waiting import DEADLINE, wait_until
 
@@ -73,13 +73,8 @@ class StoredNode:
     def run(self, *arguments: str, status: int = 0) -> str:
         """What the command ``novacron`` prints."""
         with self._on_its_host():
-            done = subprocess.run(
-                [sys.executable, "-m", "novacron", *arguments, "--config", str(self.configuration)],
-                capture_output=True,
-                text=True,
-                cwd=REPOSITORY,
-                timeout=DEADLINE,
-            )
+            command = ["novacron", *arguments, "--config", str(self.configuration)]
+            done = run_forked(command, timeout=DEADLINE)
         assert done.returncode == status, (arguments, done.stdout, done.stderr)
         return done.stdout.strip()
 

@@ -10,6 +10,7 @@ import base64
 import hmac
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -25,6 +26,7 @@ from bench.lab.libvirt_host import LibvirtHost
 from bench.lab.netns import Lab, run
 from novacron.pacing import timeouts
 from tests.guides.terminal import Result, Terminal
+from tests.integration.fork_server import Fork
 from tests.integration.node_process import NEVER_BUSY, PATIENT_BOOT
 from tests.waiting import DEADLINE, wait_until
 
@@ -86,7 +88,7 @@ _ANSWERS: dict[str, Callable[[str], str | None]] = {
 class Host:
     def __init__(self, lan: Lan, name: str, address: str) -> None:
         self.name, self.address, self.home, self.lan = name, address, lan.home, lan
-        self._nodes: list[subprocess.Popen[bytes]] = []
+        self._nodes: list[Fork] = []
         self.environment = {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin:/sbin",
             "HOME": str(self.home),
@@ -178,16 +180,15 @@ class Host:
     def boot(self, line: str = "novacron boot") -> None:
         folder = Path(tempfile.mkdtemp(prefix=f"{self.name}-", dir=self.home.parent))
         ready, log = folder / "ready", folder / "log"
-        enter = ["nsenter", f"--target={self._pid}", "--mount", "--uts", "bash", "-c"]
         with log.open("wb") as output:
-            node = self.namespace.spawn(
-                [*enter, f"cd; exec {line} --ready-file {ready}"],
+            node = Fork(
+                ["novacron.boot", *shlex.split(line)[2:], "--ready-file", str(ready)],
+                (subprocess.DEVNULL, output, output),
+                cwd=self.home,
                 env=self.environment | _ON_ANY_MACHINE,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
+                beside=self._pid,
             )
-        self._nodes.append(node)
+        self._nodes.append(self.lan.lab.enter(closing(node)))
         wait_until(lambda: ready.exists() or node.poll() is not None, line, every=0.05)
         assert ready.exists(), log.read_text()[-3000:]
 
@@ -199,7 +200,7 @@ class Lan:
     """The old hypervisor, in a story that has one."""
 
     def __init__(self, root: Path, lab: Lab) -> None:
-        self.lab, self.terminal = lab, lab.enter(closing(Terminal(self._answer)))
+        self.lab, self.terminal = lab, Terminal(self._answer)
         self.answers = dict(_ANSWERS)
         self.home, self.team = root / "home", root / "team"
         for folder in root, self.home, self.team:

@@ -15,7 +15,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from tests.integration.fork_server import Boot
+from novacron.pacing import timeouts
+from tests.integration.fork_server import run_forked
 from tests.listing import copy_data_directory
 from tests.prerequisites import require_root
 from tests.waiting import DEADLINE
@@ -130,20 +131,26 @@ class Scene:
         return {
             "PATH": os.environ.get("PATH", os.defpath),
             "HOME": str(self.root),
-            "LC_ALL": "C.UTF-8",
-            "PYTHONPATH": str(self.package),
+            "LANG": "C.UTF-8",
+            timeouts.VARIABLE: str(timeouts.FACTOR),
+            **({} if self.package == REPOSITORY else {"PYTHONPATH": str(self.package)}),
             # A process of another user could not write it, and must not have to.
             "PYTHONDONTWRITEBYTECODE": "1",
             **self.environment,
         }
 
-    def run(self, report: Path | None = None, forked: Boot | None = None) -> Outcome:
-        """Boot, and end when READY if it comes to that. *report*: for ``--report``. *forked* boots
-        it unless the scene needs another user, namespace or package."""
+    def run(self, report: Path | None = None) -> Outcome:
+        """Boot, and end when READY if it comes to that. *report*: for ``--report``."""
         report = report or self.root / "report.json"
         command = self.command("--exit-when-ready", "--report", str(report))
-        if forked is not None and not self.prefix and self.package == REPOSITORY:
-            status, output = forked(command[3:], self.root, self.surroundings())
+        if not self.prefix and self.package == REPOSITORY:
+            done = run_forked(
+                command[2:],
+                cwd=self.root,
+                env=self.surroundings(),
+                timeout=PATIENCE,
+                one_stream=True,
+            )
         else:
             done = subprocess.run(
                 command,
@@ -153,10 +160,11 @@ class Scene:
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 timeout=PATIENCE,
+                encoding="utf-8",
                 check=False,
             )
-            status, output = done.returncode, done.stdout.decode()
-        return Outcome(status, output, json.loads(report.read_bytes()) if report.exists() else {})
+        written = json.loads(report.read_bytes()) if report.exists() else {}
+        return Outcome(done.returncode, done.stdout, written)
 
 
 Words = Mapping[str, object]

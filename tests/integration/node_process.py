@@ -1,4 +1,4 @@
-"""A node as a process of its own, started as its user would start it."""
+"""A node as a process of its own, with the options that its user would give it."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from types import TracebackType
 from typing import Any
 
 from novacron.pacing import cluster_size, timeouts
+from tests.integration.fork_server import Fork
 from tests.waiting import DEADLINE, wait_until  # noqa: F401  (for tests/compat)
 
 FREE_PORTS = tuple(
@@ -47,6 +48,9 @@ class NodeProcess:
     *on_event* is called in another thread with each event the moment it is printed; it needs
     ``--log-format json``, which is the default here. *module* is run instead, with its own first
     arguments. Leaving the context kills what still runs.
+
+    The node comes from the fork server. It gets a new interpreter if it is another *module* or of
+    another *repository*, and with *fresh*, which is for tests of the start or the exit itself.
     """
 
     def __init__(
@@ -59,13 +63,14 @@ class NodeProcess:
         repository: Path = REPOSITORY,
         module: tuple[str, ...] = ("novacron.boot",),
         on_event: Callable[[NodeProcess, Event], None] | None = None,
+        fresh: bool = False,
     ) -> None:
         self.data = data
         self.stdout: list[str] = []
         self.stderr: list[str] = []
         self._on_event = on_event
         self._changed = threading.Condition()
-        command = [sys.executable, "-m", *module, "--data-dir", str(data), *ports]
+        command = [*module, "--data-dir", str(data), *ports]
         if log_format is not None:
             command += ["--log-format", log_format]
         inherited = dict(os.environ)
@@ -75,21 +80,33 @@ class NodeProcess:
         else:  # An earlier release warns about the variables, which it does not know.
             inherited.pop(timeouts.VARIABLE, None)
             inherited.pop(cluster_size.VARIABLE, None)
-        self.process = subprocess.Popen(
-            [*command, *arguments],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            cwd=repository,
-            env={**inherited, "HOME": str(data.parent), **PATIENT_BOOT, **(environment or {})},
-        )
+        command += arguments
+        env = {**inherited, "HOME": str(data.parent), **PATIENT_BOOT, **(environment or {})}
+        (out, to_out), (err, to_err) = os.pipe(), os.pipe()
+        self.process: Fork | subprocess.Popen[bytes]
+        try:
+            if fresh or repository != REPOSITORY or module != ("novacron.boot",):
+                self.process = subprocess.Popen(
+                    [sys.executable, "-m", *command],
+                    stdin=subprocess.DEVNULL,
+                    stdout=to_out,
+                    stderr=to_err,
+                    cwd=repository,
+                    env=env,
+                )
+            else:
+                streams = (subprocess.DEVNULL, to_out, to_err)
+                self.process = Fork(command, streams, cwd=repository, env=env)
+        except BaseException:
+            os.close(out)
+            os.close(err)
+            raise
+        finally:
+            os.close(to_out)
+            os.close(to_err)
         self._readers = [
-            threading.Thread(target=self._read, args=(stream, lines))
-            for stream, lines in (
-                (self.process.stdout, self.stdout),
-                (self.process.stderr, self.stderr),
-            )
+            threading.Thread(target=self._read, args=(out, self.stdout)),
+            threading.Thread(target=self._read, args=(err, self.stderr)),
         ]
         for reader in self._readers:
             reader.start()
@@ -179,20 +196,18 @@ class NodeProcess:
                 self._changed.wait(0.1)
         return result
 
-    def _read(self, stream: Any, lines: list[str]) -> None:
-        for line in stream:
-            if self._on_event is not None and line.startswith('{"time"') and '"event"' in line:
-                self._on_event(self, json.loads(line))
-            with self._changed:
-                lines.append(line)
-                self._changed.notify_all()
+    def _read(self, pipe: int, lines: list[str]) -> None:
+        with open(pipe, encoding="utf-8") as stream:
+            for line in stream:
+                if self._on_event is not None and line.startswith('{"time"') and '"event"' in line:
+                    self._on_event(self, json.loads(line))
+                with self._changed:
+                    lines.append(line)
+                    self._changed.notify_all()
 
     def _join(self) -> None:
         for reader in self._readers:
             reader.join(DEADLINE)
-        for stream in (self.process.stdout, self.process.stderr):
-            assert stream is not None
-            stream.close()
 
 
 def boot_once(data: Path, *arguments: str, **options: Any) -> NodeProcess:

@@ -96,7 +96,7 @@ def test_a_ready_file_that_cannot_be_written_fails_the_boot(data: Path, tmp_path
 def test_every_line_of_json_output_is_an_event_and_every_line_of_the_log_a_record(
     data: Path,
 ) -> None:
-    node = boot_once(data)
+    node = boot_once(data, fresh=True)
     events = [json.loads(line) for line in node.stdout]
     records = [json.loads(line) for line in node.stderr]
 
@@ -111,7 +111,7 @@ def test_every_line_of_json_output_is_an_event_and_every_line_of_the_log_a_recor
 
 
 def test_plain_output_ends_in_a_summary_with_seconds_addresses_and_places(data: Path) -> None:
-    node = boot_once(data, log_format=None)
+    node = boot_once(data, log_format=None, fresh=True)
 
     assert node.process.returncode == 0
     shown = node.output() + node.text()
@@ -298,7 +298,7 @@ def test_the_service_manager_hears_the_whole_life_of_the_node(data: Path) -> Non
         manager.bind(f"{directory}/notify")
         manager.settimeout(DEADLINE)
         environment = {"NOTIFY_SOCKET": f"{directory}/notify", "WATCHDOG_USEC": "1000000"}
-        with NodeProcess(data, environment=environment) as node:
+        with NodeProcess(data, environment=environment, fresh=True) as node:
             heard = [manager.recv(65536).decode()]
             while not heard[-1].startswith("READY=1"):
                 heard.append(manager.recv(65536).decode())

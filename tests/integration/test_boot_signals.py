@@ -30,7 +30,7 @@ from tests.waiting import wait_until
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_stops_the_node_in_order(data: Path, number: signal.Signals) -> None:
-    with NodeProcess(data) as node:
+    with NodeProcess(data, fresh=True) as node:
         node.wait_ready()
         assert (data / "run" / "node.json").exists()
         assert node.stop(number) == 0
@@ -50,7 +50,7 @@ def test_a_signal_during_the_boot_rolls_back_and_the_exit_is_clean(data: Path, p
         if event["event"] == "phase_started" and event["phase"] == phase:
             node.send(signal.SIGTERM)
 
-    with NodeProcess(data, on_event=on_event) as node:
+    with NodeProcess(data, on_event=on_event, fresh=True) as node:
         assert node.wait_exit() == 0, node.text()
         # In the last phase the node may have become READY before the signal was looked at.
         kinds = {event["event"] for event in node.events()}
@@ -71,7 +71,7 @@ def test_a_signal_before_the_boot_began_ends_the_process_without_a_traceback(
     data = tmp_path / "data"
     fifo = tmp_path / "node.yaml"
     os.mkfifo(fifo)
-    with NodeProcess(data, "--config", str(fifo)) as node:
+    with NodeProcess(data, "--config", str(fifo), fresh=True) as node:
         # Once this opens, the node waits for its configuration and has not begun to boot.
         with fifo.open("w"):
             node.send(signal.SIGHUP)
@@ -89,7 +89,7 @@ def test_a_signal_before_the_boot_began_ends_the_process_without_a_traceback(
 
 @pytest.mark.slow
 def test_a_second_signal_forces_the_stop(data: Path) -> None:
-    with NodeProcess(data) as node:
+    with NodeProcess(data, fresh=True) as node:
         address = node.wait_ready()["addresses"]["rest"]
         host, _, port = address.rpartition(":")
         # Imports continue in a thread after READY, and a forced stop waits only a moment for threads.

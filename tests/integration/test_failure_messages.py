@@ -8,7 +8,7 @@ root, as CI has it: file systems are mounted and one user is told from another.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -25,7 +25,6 @@ from tests.integration.causes import (
     state,
 )
 from tests.integration.failing_node import Cause, Outcome, Scene, joined
-from tests.integration.fork_server import Boot, fork_server
 
 CAUSES = (
     *listeners.CAUSES,
@@ -56,18 +55,11 @@ def lived(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
     return make
 
 
-@pytest.fixture(scope="module")
-def forked() -> Iterator[Boot]:
-    with fork_server() as boot:
-        yield boot
-
-
 def play(
     provoke: Callable[[Scene], object],
     tmp_path: Path,
     lived: Callable[[str], Path],
     *more: str,
-    forked: Boot | None = None,
 ) -> tuple[Outcome, dict[str, object]]:
     """The outcome of a node with what *provoke* made wrong, and the words for its message."""
     with ExitStack() as stack:
@@ -75,15 +67,15 @@ def play(
         found = provoke(scene)
         words = found if isinstance(found, dict) else {}
         scene.arguments += more
-        return scene.run(forked=forked), {**words, "data": scene.data, "root": scene.root}
+        return scene.run(), {**words, "data": scene.data, "root": scene.root}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("cause", CAUSES, ids=[cause.name.replace(" ", "-") for cause in CAUSES])
 def test_an_operator_is_told_what_failed_and_why_and_what_to_do(
-    cause: Cause, forked: Boot, tmp_path: Path, lived: Callable[[str], Path]
+    cause: Cause, tmp_path: Path, lived: Callable[[str], Path]
 ) -> None:
-    outcome, words = play(cause.provoke, tmp_path, lived, forked=forked)
+    outcome, words = play(cause.provoke, tmp_path, lived)
     cause = cause.filled(words)
 
     assert outcome.exit_code == cause.exit_code, outcome.output

@@ -91,7 +91,7 @@ def test_leases_freezes_and_heartbeats_do_not_stretch() -> None:
 @pytest.mark.slow
 def test_the_factor_reaches_a_node_in_another_process(tmp_path: Path) -> None:
     data = tmp_path / "data"
-    with NodeProcess(data, "--exit-when-ready", environment={VARIABLE: "7"}) as node:
+    with NodeProcess(data, "--exit-when-ready", environment={VARIABLE: "7"}, fresh=True) as node:
         assert node.wait_exit() == 0, node.text()
     lines = [json.loads(line) for line in (data / "log" / "novacron.log").read_text().splitlines()]
     assert [line["factor"] for line in lines if "factor" in line] == [7]
