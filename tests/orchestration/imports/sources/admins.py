@@ -1,4 +1,4 @@
-"""An administrator at a real node that has the libvirt host of the tests as its source ``old``."""
+"""An administrator at a real node whose source ``old`` is a real libvirt or a fake."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ import subprocess
 import trio
 
 from novacron.orchestration.component import Orchestration
-from novacron.vm.sources.libvirt import Libvirt
 from tests.api import vm_layer
 from tests.api.nodes import running
 from tests.api.routes import OPERATIONS
@@ -21,6 +20,8 @@ WRITING_GUEST = bytes.fromhex("31c0 8ec0 b80103 b90200 30f6 bb007c cd13") + GUES
 """Copies its boot sector to the second sector."""
 SLOWLY = {"limit_bytes_per_second": 1}
 """Keeps the copy of a disk from :func:`define` from ending."""
+MAC = "52:54:00:12:34:56"
+TO_USER = {"network_map": [{"source": "NIC 1", "network": "user"}]}
 SETTINGS = {"vm.memory_overcommit": 10.0}
 ROWS = {row.name: row for row in OPERATIONS}
 
@@ -132,7 +133,7 @@ def has_autostart(old, id):
     return id in old.virsh("list", "--all", "--autostart", "--uuid")
 
 
-def hold(monkeypatch, method):
+def hold(monkeypatch, driver, method):
     """Have the driver's *method* wait forever, and return the event that it has been called."""
     reached = trio.Event()
 
@@ -140,5 +141,5 @@ def hold(monkeypatch, method):
         reached.set()
         await trio.sleep_forever()
 
-    monkeypatch.setattr(Libvirt, method, wait)
+    monkeypatch.setattr(driver, method, wait)
     return reached

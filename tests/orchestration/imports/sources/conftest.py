@@ -1,6 +1,7 @@
 import pytest
 
 from novacron.data_directory import DataDirectory
+from tests.orchestration.imports.sources.fake_source import FakeSource
 from tests.vm.launching import end_processes
 from tests.vm.sources.libvirt_lab import LibvirtHost
 
@@ -16,6 +17,12 @@ def old(shared_libvirt):
     """The source, without VMs."""
     yield shared_libvirt
     shared_libvirt.clear()
+
+
+@pytest.fixture
+def fake(monkeypatch):
+    """The source of the tests that concern no real driver."""
+    return FakeSource(monkeypatch)
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Where the VMs of a wave arrive: on which of two nodes, and in a real Ceph."""
+"""Where the VMs of a wave from a fake source arrive: on which of two nodes, and in a real Ceph."""
 
 import contextlib
 import subprocess
@@ -18,16 +18,15 @@ from tests.orchestration.imports.sources.admins import (
     Admin,
     admin_at,
     define,
-    is_guarded,
 )
 from tests.vm.launching import end_processes
 from tests.vm_names import vm_named
 
-pytestmark = [pytest.mark.slow, pytest.mark.root("runs libvirtd and sshd in namespaces")]
+pytestmark = pytest.mark.slow
 
 
 @contextlib.asynccontextmanager
-async def two_admins(folder, old, settings=None):
+async def two_admins(folder, fake, settings=None):
     try:
         async with (
             paired(folder, SETTINGS | (settings or {})) as pair,
@@ -35,7 +34,7 @@ async def two_admins(folder, old, settings=None):
             pair.b.client() as at_b,
         ):
             a, b = Admin(pair.a, at_a), Admin(pair.b, at_b)
-            await a.add_source(old)
+            await a.add_source(fake)
             yield a, b
     finally:
         for name in "ab":
@@ -46,9 +45,9 @@ async def nodes_for(admin, *vms, **fields):
     return [vm["node"] for vm in (await admin("source.import.plan", vms=vms, **fields))["vms"]]
 
 
-async def test_a_wave_is_placed_like_new_vms_and_counts_its_own(old, tmp_path, monkeypatch):
-    disks = {name: define(old, tmp_path, name)[1] for name in ("db", "web", "wiki")}
-    async with two_admins(tmp_path, old) as (a, b):
+async def test_a_wave_is_placed_like_new_vms_and_counts_its_own(fake, tmp_path, monkeypatch):
+    disks = {name: define(fake, tmp_path, name)[1] for name in ("db", "web", "wiki")}
+    async with two_admins(tmp_path, fake) as (a, b):
         for admin in (a, b):
             admin.host.admission.capacity.cpu_limit = 1
         assert await nodes_for(a, *disks, live=True) == ["a", "b", None]
@@ -76,9 +75,9 @@ async def test_a_wave_is_placed_like_new_vms_and_counts_its_own(old, tmp_path, m
         b.assert_disk("web", disks["web"])
 
 
-async def test_a_cordoned_node_gets_no_vm_and_cancels_the_others_share(old, tmp_path):
-    id, disk = define(old, tmp_path, "db")
-    async with two_admins(tmp_path, old) as (a, b):
+async def test_a_cordoned_node_gets_no_vm_and_cancels_the_others_share(fake, tmp_path):
+    id, disk = define(fake, tmp_path, "db")
+    async with two_admins(tmp_path, fake) as (a, b):
         await a("node.cordon")
         assert "cordoned" in await a.needs("db", node="a")
         assert (await a("source.vm.list"))["vms"][0]["needs"] == []
@@ -89,20 +88,20 @@ async def test_a_cordoned_node_gets_no_vm_and_cancels_the_others_share(old, tmp_
         await a("task.cancel", task=task["id"])
         await a.settled()
         b.assert_no_vms()
-        assert not is_guarded(old, id)
+        assert not fake.vms[id].holder
         assert (await a.imported("db"))["node"] == "b"
         b.assert_disk("db", disk)
 
 
 async def test_a_cancellation_that_does_not_reach_the_other_node_says_so(
-    old, tmp_path, monkeypatch
+    fake, tmp_path, monkeypatch
 ):
-    define(old, tmp_path, "db")
+    define(fake, tmp_path, "db")
 
     async def unreachable(*arguments):
         raise NetworkError("cannot reach b", why="no route")
 
-    async with two_admins(tmp_path, old) as (a, b):
+    async with two_admins(tmp_path, fake) as (a, b):
         monkeypatch.setattr(shares, "CANCEL", SimpleNamespace(call=unreachable))
         task = await a.begin("db", node="b", **SLOWLY)
         await a.until(
@@ -115,8 +114,8 @@ async def test_a_cancellation_that_does_not_reach_the_other_node_says_so(
         assert b.host.inventory.vms
 
 
-async def test_imports_reach_ceph_live_and_offline_despite_a_restart(root, old, ceph, tmp_path):
-    disks = {name: define(old, tmp_path, name)[1] for name in ("db", "web")}
+async def test_imports_reach_ceph_live_and_offline_despite_a_restart(root, fake, ceph, tmp_path):
+    disks = {name: define(fake, tmp_path, name)[1] for name in ("db", "web")}
     ceph.new_pool()
     seen = set()
 
@@ -129,7 +128,7 @@ async def test_imports_reach_ceph_live_and_offline_despite_a_restart(root, old, 
         subprocess.run(["cmp", copy, disks[name]], check=True)
         assert not [*admin.host.pools.get("local").vms.glob(f"{vm.id}/*")]
 
-    async with admin_at(root, old) as admin:
+    async with admin_at(root, fake) as admin:
         await admin("pool.add", **ceph.request())
         assert "--staging-pool" in await admin.needs("db", pool="fast", staging_pool="fast")
         outcome = await admin.imported("db", pool="fast")
