@@ -120,7 +120,8 @@ class Browser:
         raise BenchError(f"page condition not met: {script}\n{troubles}\n{self.text()}")
 
     def open(self, url: str) -> None:
-        self.send_command("Page.navigate", url=url)
+        if error := self.send_command("Page.navigate", url=url).get("errorText"):
+            self._lost_requests.append(f"{url}: {error}")
 
     def text(self, within: str = "body") -> str:
         return str(self.evaluate(f"document.querySelector({within!r}).innerText"))

@@ -94,6 +94,6 @@ def test_no_scripts_of_the_web_page_import_each_other_in_a_circle() -> None:
     imports = script_imports(
         {str(path.relative_to(PAGE)): (ROOT / path).read_text() for path in own}
     )
-    assert set().union(*imports.values()) == imports.keys() - {"main.js"}
+    assert set().union(*imports.values()) == imports.keys() - {"main.js", "reload.js"}
     circle = find_circle(imports)
     assert not circle, "move what they share down, or pass a function in: " + " -> ".join(circle)

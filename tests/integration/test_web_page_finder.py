@@ -176,12 +176,14 @@ def test_a_vms_page_begins_with_state_promises_and_graphs_and_has_its_history(
     look_wide(page, "vm-history")
 
 
-def test_a_page_that_lost_one_of_its_scripts_says_so(node: Machine, page: Browser) -> None:
+def test_a_page_that_lost_a_script_reloads_and_then_says_so(node: Machine, page: Browser) -> None:
     assert page.evaluate("document.querySelector('#not-started')") is None
     page.send_command("Network.enable")
     page.send_command("Network.setBlockedURLs", urls=["*/parts/dom.js"])
     try:
-        page.send_command("Page.reload")
+        page.open("about:blank")
+        page.open(f"https://{node.rest}/")
+        page.wait("performance.getEntriesByType('navigation')[0].type === 'reload'")
         page.wait_for_text("The page's scripts have not loaded", "main")
     finally:
         page.send_command("Network.setBlockedURLs", urls=[])
