@@ -6,7 +6,9 @@ from functools import partial
 
 import trio
 
+from novacron.orchestration.fence import guards
 from novacron.orchestration.fence.hosted import Description, HostedVms
+from novacron.orchestration.fence.keys import SPEC_PREFIX
 from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.host import write_fences
 from novacron.orchestration.host.write_fences import HOST_REPORTS
@@ -16,6 +18,10 @@ from tests.orchestration.qemu_host import create
 from tests.simulation import facts
 from tests.simulation.qemu.test_in_cluster import protected_vm
 from tests.simulation.world import simulate
+from tests.waiting import until
+
+PUBLISH_SECONDS = 0.3
+"""Enough to publish a spec after an event, and far less than the interval of the polls."""
 
 
 def only_nfs(world):
@@ -34,19 +40,54 @@ async def check_late_write_is_shut_out(world, host, vm):
     assert facts.guest_hosts(world, vm.id) not in ([], [host])
 
 
+def published_fence(world, vm):
+    return Description.decode(world.voters.entries(SPEC_PREFIX)[SPEC_PREFIX + vm.id]).fence
+
+
 def test_a_new_cluster_tests_its_locks_without_waiting_for_a_poll():
     def prepare(world):
         only_nfs(world)
         fence_reports.POLL_SECONDS = 600
 
     async def scenario(world):
-        host = world.hosts[0]
+        host, test_locks = world.hosts[0], fence_reports.FenceReports._test_locks
+        may_test = trio.Event()
+
+        async def test_late(self, pool):
+            """The first host finds no other that is ready for a test."""
+            if self._own.id == host.id and not may_test.is_set():
+                return "untested"
+            await may_test.wait()
+            return await test_locks(self, pool)
+
+        fence_reports.FenceReports._test_locks = test_late
+        await world.start_nodes()
+        await trio.sleep(5)
+        may_test.set()
         options = {"pool": "nfs", "on_node_loss": "restart", "start": True}
         vm = await host.boot.call(partial(create, host.boot.parts, "db", **options))
         await trio.sleep(1)
         await check_late_write_is_shut_out(world, host, vm)
 
-    simulate(scenario, seed=1, prepare=prepare)
+    simulate(scenario, seed=1, prepare=prepare, boot=False)
+
+
+def test_a_fence_is_published_as_soon_as_the_locks_have_passed_their_test():
+    async def untested(self, pool):
+        return "untested"
+
+    async def scenario(world):
+        host, test_locks = world.hosts[0], fence_reports.FenceReports._test_locks
+        fence_reports.FenceReports._test_locks, guards.POLL_SECONDS = untested, 600
+        await world.start_nodes()
+        vm = await protected_vm(world, host)
+        assert published_fence(world, vm) is None
+        fence_reports.FenceReports._test_locks = test_locks
+        await until(lambda: facts.shown_on(host, vm.id)["fence"] == "locks", every=0.01)
+        await trio.sleep(PUBLISH_SECONDS)
+        assert published_fence(world, vm).locks == ("nfs",)
+
+    simulate(scenario, seed=1, prepare=only_nfs, boot=False)
 
 
 def test_a_host_that_has_not_tested_its_locks_does_not_end_the_fence_of_the_others():
@@ -109,6 +150,26 @@ def test_a_node_that_restarts_keeps_the_fence_in_the_published_spec():
         await trio.sleep(10)
         assert promises
         assert all(one and one.locks == ("nfs",) for one in promises)
+
+    simulate(scenario, seed=1, prepare=only_nfs)
+
+
+def test_the_fence_of_an_adopted_qemu_is_published_as_soon_as_that_has_its_guard():
+    async def scenario(world):
+        host, may_guard, guard = world.hosts[0], trio.Event(), guards.VmGuards._guard
+        vm = await protected_vm(world, host)
+
+        async def guard_late(*arguments):
+            await may_guard.wait()
+            await guard(*arguments)
+
+        host.kill_node()
+        guards.VmGuards._guard = guard_late
+        await host.start_node()
+        await until(lambda: published_fence(world, vm) is None, every=0.01)
+        may_guard.set()
+        await trio.sleep(PUBLISH_SECONDS)
+        assert published_fence(world, vm).locks == ("nfs",)
 
     simulate(scenario, seed=1, prepare=only_nfs)
 
