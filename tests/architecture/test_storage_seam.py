@@ -21,8 +21,9 @@ STORAGE_INTERNALS = tuple(
     for name in ("block_jobs", "directory", "files", "qcow2", "qemu_img")
 )
 DISK_PATHS = {"volume_file_paths", "new_temp_path", "path_of", "path", "vms", "images", "incoming"}
-MAY_TAKE_A_PATH = re.compile(rf"\.(?:{'|'.join(DISK_PATHS)})\b")
 HOLDERS = ("pool", "home", "hypervisor", "driver")
+ACCESS = re.compile(rf"\.(?:{'|'.join(DISK_PATHS)})\b")
+HOLDER = re.compile(rf"pools\s*\.get\(|driver_for\(|(?:{'|'.join(HOLDERS)})[\s)]*{ACCESS.pattern}")
 REPORT_DIRECTORIES = {"checks/doctor/pools.py", "checks/selftest/pools.py", "storage/pools.py"}
 """They tell operators of a pool's own directory."""
 PACKAGES = {name: target.rsplit(".", 2)[0] for name, target in DRIVERS.items()}
@@ -44,8 +45,8 @@ RELEVANT = re.compile(r"pool|[dD]river|rbd|lvm|storage|Trash|\.product|from \.")
 def disk_paths(source: str) -> list[int]:
     """The lines that take a path from a pool, a driver or the hypervisor, or import storage's internals."""
     imports = mentions(source, (*STORAGE_INTERNALS, "novacron.vm.storage import"))
-    if not (imports or MAY_TAKE_A_PATH.search(source)):  # Most files are spared the parser.
-        return []
+    if not (imports or (ACCESS.search(source) and HOLDER.search(source))):
+        return []  # Most files are spared the parser.
     lines = []
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.ImportFrom):

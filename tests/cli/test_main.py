@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -28,6 +29,7 @@ from novacron.errors import BootError, TransientError
 from tests.waiting import DEADLINE
 
 Run = Callable[..., tuple[int, str, str]]
+whole_parser = cache(build_parser)
 
 
 def test_without_a_command_it_is_a_usage_error(run: Run) -> None:
@@ -58,7 +60,7 @@ def terminal_of_80_columns(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("prog", COMMAND_GROUPS)
 def test_every_command_is_in_one_group_and_the_list_fits_a_screen(run: Run, prog: str) -> None:
-    [parser] = [one for one in walk_parsers(build_parser()) if one.prog == prog]
+    [parser] = [one for one in walk_parsers(whole_parser()) if one.prog == prog]
     grouped = [name for group in COMMAND_GROUPS[prog].values() for name in " ".join(group).split()]
     assert sorted(grouped) == sorted(subcommand_parsers(parser)), "add it to manual.COMMAND_GROUPS"
     status, out, _ = run(*prog.split()[1:], "--help")
@@ -71,12 +73,12 @@ def test_every_command_is_in_one_group_and_the_list_fits_a_screen(run: Run, prog
 
 
 def test_the_command_table_is_complete_and_vms_come_first(run: Run) -> None:
-    assert set(COMMANDS) == set(subcommand_parsers(build_parser()))
+    assert set(COMMANDS) == set(subcommand_parsers(whole_parser()))
     assert re.findall(r"^  (\S+)", run("help")[1], re.MULTILINE)[0] == "vm"
 
 
 def test_a_command_shows_only_what_is_its_own() -> None:
-    for parser in walk_parsers(build_parser()):
+    for parser in walk_parsers(whole_parser()):
         if parser.prog in ("novacron", "novacron boot"):
             continue
         shown = parser.format_help()
@@ -92,14 +94,14 @@ def test_a_command_shows_only_what_is_its_own() -> None:
 
 
 def test_all_help_fits_80_columns_except_commands_to_paste() -> None:
-    for parser in walk_parsers(build_parser()):
+    for parser in walk_parsers(whole_parser()):
         examples = [command for command, _ in epilog_sections(parser).get("examples", [])]
         for line in parser.format_help().splitlines():
             assert len(line) <= 80 or any(line.strip(" \\") in one for one in examples), line
 
 
 def test_no_example_repeats_the_summary() -> None:
-    for parser in walk_parsers(build_parser()):
+    for parser in walk_parsers(whole_parser()):
         for choice in command_list(parser)._choices_actions if subcommand_parsers(parser) else ():
             examples = epilog_sections(subcommand_parsers(parser)[choice.dest]).get("examples", [])
             assert choice.help.lower() not in [text.lower() for _, text in examples]
@@ -127,7 +129,7 @@ def test_what_is_common_is_documented_once(run: Run) -> None:
 
 def test_help_all_describes_every_command_and_action(run: Run) -> None:
     listed = re.findall(r"^  (\S.*?)  +\S", run("help", "all")[1], re.MULTILINE)
-    _, *parsers = walk_parsers(build_parser())
+    _, *parsers = walk_parsers(whole_parser())
     assert sorted(listed) == sorted(one.prog.removeprefix("novacron ") for one in parsers)
 
 

@@ -20,6 +20,8 @@ def fixed_by_release() -> dict[str, Any]:
 
 def changes(recorded: Any, now: Any, place: tuple[str, ...] = ()) -> Iterator[str]:
     """Every difference, additions too. A list of names is a set."""
+    if recorded == now:
+        return
     at = " > ".join(place)
     if isinstance(recorded, dict) and isinstance(now, dict):
         for name in recorded | now:
@@ -30,7 +32,7 @@ def changes(recorded: Any, now: Any, place: tuple[str, ...] = ()) -> Iterator[st
     elif isinstance(recorded, list) and isinstance(now, list):
         yield from (f"{at} > {one} is new" for one in now if one not in recorded)
         yield from (f"{at} > {one} is gone" for one in recorded if one not in now)
-    elif recorded != now:
+    else:
         yield f"{at} is {now} instead of {recorded}"
 
 

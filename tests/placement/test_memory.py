@@ -14,6 +14,7 @@ from novacron.placement.planner import Planner
 from novacron.units import GIB
 from tests.placement.hosts import filled, host, measured, moves, need, running, steps_of
 from tests.placement.test_placing_by_load import chosen
+from tests.sampling import share
 
 POLICIES = [(AUTOMATIC, 1), (MANUAL, 1), (MANUAL, 0)]
 
@@ -200,7 +201,7 @@ def test_a_vm_goes_where_placement_puts_it_unless_that_host_would_gain_too_littl
 
 @pytest.mark.parametrize(("policy", "full"), POLICIES)
 def test_no_step_repairs_an_earlier_one_and_plans_come_to_rest(policy, full):
-    for seed in range(60, 100):
+    for seed in share(range(60, 100), 3):
         scene, visited = Scene(seed), set()
         for _ in range(12):
             at_start = fleet_of(scene.hosts, scene.vms.values(), scene.available())

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-import multiprocessing
 import os
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -134,22 +135,22 @@ def test_the_chain_goes_on_across_files_and_boots(tmp_path: Path) -> None:
     assert (verification.first_seq, verification.last_seq) == (1, 60)
 
 
-def _append_many(root: str, count: int) -> None:
-    log = AuditLog(DataDirectory(Path(root)))
-    log.open_blocking()
-    for _ in range(count):
-        log.append_blocking("a", f"process {os.getpid()}")
+APPEND_MANY = """
+import os, pathlib, sys
+from novacron.data_directory import DataDirectory
+from novacron.security.audit.log import AuditLog
+
+log = AuditLog(DataDirectory(pathlib.Path(sys.argv[1])))
+log.open_blocking()
+for _ in range(30):
+    log.append_blocking("a", f"process {os.getpid()}")
+"""
 
 
 def test_the_node_and_the_command_line_may_write_at_the_same_time(tmp_path: Path) -> None:
     directory = prepared(tmp_path)
-    context = multiprocessing.get_context("spawn")
-    writers = [context.Process(target=_append_many, args=(str(tmp_path), 30)) for _ in range(3)]
-    for writer in writers:
-        writer.start()
-    for writer in writers:
-        writer.join(DEADLINE)
-        assert writer.exitcode == 0
+    writers = [subprocess.Popen([sys.executable, "-c", APPEND_MANY, tmp_path]) for _ in range(3)]
+    assert [writer.wait(DEADLINE) for writer in writers] == [0, 0, 0]
     verification = verified(AuditLog(directory))
     assert verification.ok, problems(verification)
     assert verification.records == 90

@@ -13,16 +13,16 @@ from novacron.vm.cloud_init.ssh_keys import read_ssh_key
 from novacron.vm.errors import VmInvalidError
 
 
-def _made(path: Path, kind: str) -> tuple[str, str]:
+def _made(path: Path, *kind: str) -> tuple[str, str]:
     subprocess.run(
-        ["ssh-keygen", "-q", "-t", kind, "-N", "", "-C", "me@here", "-f", path], check=True
+        ["ssh-keygen", "-q", "-t", *kind, "-N", "", "-C", "me@here", "-f", path], check=True
     )
     return path.read_text(), path.with_suffix(".pub").read_text().strip()
 
 
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
-    return _made(tmp_path_factory.mktemp("keys") / "id", "rsa")
+    return _made(tmp_path_factory.mktemp("keys") / "id", "rsa", "-b", "2048")
 
 
 @pytest.fixture(scope="module")
