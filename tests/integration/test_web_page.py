@@ -439,9 +439,9 @@ def test_an_operator_looks_around_a_degraded_node(
     wait_until(lambda: exported.exists() and exported.stat().st_size)
     assert ',"\'=1+1 <img src=x> ""it\'s"" &amp;",' in exported.read_text()
 
-    # Refused long before the browser has sent it all.
+    # Refused long before the browser has sent it all. It would leave out a mebibyte of zeros.
     browser.click("Upload image")
-    large = sparse_image(tmp_path / "large.img", 1 << 30)
+    large = sparse_image(tmp_path / "large.img", 128 << 20, *((n << 20, 16) for n in range(128)))
     submit(browser, "Upload", {"File": large, "Name": MARKUP})
     browser.wait_for_text("Name: ", "dialog [role=alert]")
     browser.press("Escape")
