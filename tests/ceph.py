@@ -16,6 +16,7 @@ from pathlib import Path
 from tests.waiting import DEADLINE
 
 USER = "novacron"
+SYSTEM_PYTHON = "/usr/bin/python3"  # It has Ceph's bindings.
 
 # Debian 13's OSD does not find its object classes by default.
 _CLASSES = next(Path("/usr/lib").glob("*/rados-classes"), "/usr/lib/rados-classes")
@@ -69,6 +70,14 @@ cluster addr = {host}
 public addr = {host}
 """
 
+_ASK_MONITOR = """
+import sys, rados
+with rados.Rados(conffile=sys.argv[1]) as cluster:
+    status, output, why = cluster.mon_command(sys.argv[2], b"")
+print(output.decode())
+sys.exit(why or 1 if status else 0)
+"""
+
 
 def _run(*command):
     done = subprocess.run([*map(str, command)], capture_output=True, text=True, timeout=180)
@@ -87,6 +96,12 @@ class Ceph:
     def ceph(self, *words):
         return json.loads(_run("ceph", "-c", self.config, "-f", "json", *words).strip() or "null")
 
+    def _ask(self, prefix, **arguments):
+        """Like :meth:`ceph`, which spends most of its time on learning the syntax of all commands."""
+        command = json.dumps({"prefix": prefix, "format": "json", **arguments})
+        printed = _run(SYSTEM_PYTHON, "-I", "-c", _ASK_MONITOR, self.config, command)
+        return json.loads(printed.strip() or "null")
+
     def rbd(self, *words):
         return _run("rbd", "-c", self.config, "-p", self.pool, *words)
 
@@ -103,13 +118,13 @@ class Ceph:
 
     def allow(self, *pools):
         caps = ", ".join(f"profile rbd pool={pool}" for pool in pools)
-        self.ceph("auth", "caps", f"client.{USER}", "mon", "profile rbd", "osd", caps)
+        self._ask("auth caps", entity=f"client.{USER}", caps=["mon", "profile rbd", "osd", caps])
 
     def create_pool(self, name):
-        self.ceph("osd", "pool", "create", name, "1")
+        self._ask("osd pool create", pool=name, pg_num=1)
         deadline = time.monotonic() + DEADLINE
         while not any(
-            one["name"] == name and one["stats"]["max_avail"] for one in self.ceph("df")["pools"]
+            one["name"] == name and one["stats"]["max_avail"] for one in self._ask("df")["pools"]
         ):
             assert time.monotonic() < deadline, "the manager reports no free space"
             time.sleep(0.3)
@@ -145,6 +160,7 @@ class Ceph:
             for one in self.ceph("osd", "pool", "ls", "detail")
         ):
             assert time.monotonic() < deadline, "the monitor does not apply the quota"
+            time.sleep(0.5)
 
     def _add_key(self, file, name, **caps):
         options = [word for kind, cap in caps.items() for word in ("--cap", kind, cap)]
