@@ -126,6 +126,7 @@ async def running_node(
     *,
     components: Sequence[type[Component]] | None = None,
     values: Mapping[Any, object] | None = None,
+    prepare: Callable[[Component], None] = lambda component: None,
 ) -> AsyncIterator[RealNode]:
     """Boot a node on the data directory *root*, yield it once READY, and then stop it in order.
 
@@ -134,6 +135,7 @@ async def running_node(
       components: The classes to boot instead of all of them. A subclass of one of the product's
         classes is injected in its place; it may override methods, but not the constructor.
       values: Further objects to inject, by type.
+      prepare: Called with each component before the boot.
 
     Raises:
       BootFailedError: The node halted before READY.
@@ -153,6 +155,7 @@ async def running_node(
         definitions = _construct(node, components, {**injected, **(values or {})})
         for definition in definitions:
             component = definition.component
+            prepare(component)
             if component.stop_timeout >= Component.stop_timeout:
                 component.stop_timeout = STOP_TIMEOUT_SECONDS
         options = composition.boot_engine_options(node.settings)

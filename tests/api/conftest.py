@@ -13,6 +13,7 @@ from tests.api.calling import Performed, watch_operations
 from tests.api.nodes import Node, Pair, paired, running
 from tests.api.transfers import Sender
 from tests.api.vm_layer import Guest, Vm, create_vm
+from tests.remembered_host import remembered_host as remembered_host
 
 PEER_SECONDS = 20.0
 """Below ``api.request_timeout``. With the product's limits, a busy peer counts as unreachable."""

@@ -1,7 +1,10 @@
 import pytest
 
+from tests.orchestration.firmware import halting_rom as halting_rom
+from tests.orchestration.firmware import real_firmware as real_firmware
 from tests.orchestration.qemu_host import Host
 from tests.orchestration.twins import Switchboard
+from tests.remembered_host import remembered_host as remembered_host
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import re
 import subprocess
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -83,9 +83,14 @@ class Host:
             ),
         }
         scopes = {}
-        features = [self._observed(kind, scopes) for kind in FEATURES]
+        staged = SimpleNamespace(
+            without_work=self.without_work, broken=self.broken, sites=self.sites, scopes=scopes
+        )
         async with running_node(
-            self.root, components=[Orchestration, *features], values=values
+            self.root,
+            components=[Orchestration, *map(_observed, FEATURES)],
+            values=values,
+            prepare=lambda component: setattr(component, "staged", staged),
         ) as node:
             services = {
                 kind.name: None if kind.name in self.broken else await node[kind].use()
@@ -98,51 +103,57 @@ class Host:
                 await parts.tasks.wait_recovered(task.id)
             yield parts
 
-    def _observed(self, kind, scopes):
-        """The feature, loaded at its start, with a cancel scope in *scopes* for each loop."""
-        without_work, broken, sites = self.without_work, self.broken, self.sites
-
-        async def run_in_scope(run, scope):
-            with scope:
-                await run()
-
-        class Observed(kind):
-            loads = Loads.BEFORE_READY
-
-            def build(self):
-                if kind is not SitePairing:
-                    return super().build()
-                sites.handlers.services.clear()  # Those of an earlier run.
-                services = FeatureServices()
-                services.sites, services.administration = sites, SimpleNamespace(names=list)
-                return services
-
-            async def _build_and_open(self):
-                if self.name in broken:
-                    raise VmUnavailableError("injected fault")
-                await super()._build_and_open()
-                for work in self._work:
-                    scopes[work.name] = scope = trio.CancelScope()
-                    # Not on the object itself: a test may run that by hand.
-                    if work.name in without_work:
-                        scope.cancel()
-                self._work = [
-                    SimpleNamespace(
-                        run=partial(run_in_scope, _after_checkpoint(one.run), scopes[one.name]),
-                        statuses=one.statuses,
-                        health_problem=one.health_problem,
-                    )
-                    for one in self._work
-                ]
-
-            async def drain(self):
-                """No lease is extended: the other nodes see this one die."""
-
-        return Observed
-
     def end(self) -> None:
         """Kill every machine, as a power cut does."""
         end_processes(DataDirectory(self.root))
+
+
+@cache
+def _observed(kind):
+    """The feature, loaded at its start, with a cancel scope in ``staged.scopes`` for each loop.
+
+    One class serves all nodes: each further one slows down ``isinstance`` for every component.
+    """
+
+    async def run_in_scope(run, scope):
+        with scope:
+            await run()
+
+    class Observed(kind):
+        loads = Loads.BEFORE_READY
+
+        def build(self):
+            if kind is not SitePairing:
+                return super().build()
+            sites = self.staged.sites
+            sites.handlers.services.clear()  # Those of an earlier run.
+            services = FeatureServices()
+            services.sites, services.administration = sites, SimpleNamespace(names=list)
+            return services
+
+        async def _build_and_open(self):
+            if self.name in self.staged.broken:
+                raise VmUnavailableError("injected fault")
+            await super()._build_and_open()
+            scopes = self.staged.scopes
+            for work in self._work:
+                scopes[work.name] = scope = trio.CancelScope()
+                # Not on the object itself: a test may run that by hand.
+                if work.name in self.staged.without_work:
+                    scope.cancel()
+            self._work = [
+                SimpleNamespace(
+                    run=partial(run_in_scope, _after_checkpoint(one.run), scopes[one.name]),
+                    statuses=one.statuses,
+                    health_problem=one.health_problem,
+                )
+                for one in self._work
+            ]
+
+        async def drain(self):
+            """No lease is extended: the other nodes see this one die."""
+
+    return Observed
 
 
 def _after_checkpoint(run):

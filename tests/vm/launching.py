@@ -7,7 +7,6 @@ import select
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
 
 from novacron.data_directory import DataDirectory
 from novacron.system.system_calls import pidfd_open, pidfd_send_signal
@@ -15,14 +14,12 @@ from novacron.vm.qemu.local_processes import start_time
 from tests.waiting import DEADLINE
 
 
-def _processes() -> Iterator[tuple[int, int, str]]:
-    """Pid, parent and working directory of all processes."""
+def _processes() -> Iterator[tuple[int, str]]:
+    """Pid and working directory of all processes."""
     for entry in os.listdir("/proc"):
         if entry.isdecimal():
             with suppress(OSError):
-                text = Path(f"/proc/{entry}/stat").read_text()
-                parent = int(text[text.rindex(")") + 2 :].split()[1])
-                yield int(entry), parent, os.readlink(f"/proc/{entry}/cwd")
+                yield int(entry), os.readlink(f"/proc/{entry}/cwd")
 
 
 def end_processes(data: DataDirectory) -> None:
@@ -33,7 +30,7 @@ def end_processes(data: DataDirectory) -> None:
     place = str(data.root / "vm")
     while found := [
         pid
-        for pid, _, directory in _processes()
+        for pid, directory in _processes()
         if directory.removesuffix(" (deleted)").startswith(place) and start_time(pid) is not None
     ]:
         with ExitStack() as opened:

@@ -1,6 +1,7 @@
 import pytest
 
 from novacron.orchestration.backups.requests import AddBackupTarget
+from tests.orchestration.firmware import halting_firmware as halting_firmware
 from tests.orchestration.networks.reserving import nodes
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 

@@ -1,6 +1,7 @@
 import pytest
 
 from novacron.orchestration.projects import rules
+from tests.orchestration.firmware import halting_firmware as halting_firmware
 from tests.orchestration.networks.reserving import nodes
 
 

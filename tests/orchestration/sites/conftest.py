@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from novacron.cli import main as run_command
+from tests.orchestration.firmware import halting_firmware as halting_firmware
 
 
 @pytest.fixture

@@ -33,7 +33,7 @@ from tests.vm.storage.blob_pools import blobs as blobs
 from tests.vm_names import id_of, vm_named
 from tests.waiting import DEADLINE
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_firmware")]
 
 NUMBER_ADDRESS, NUMBER_OFFSET = 0x8000, 512
 POOLS = {"directory": "local", "lvm": "san", "rbd": "fast", "blobs": "blobs"}

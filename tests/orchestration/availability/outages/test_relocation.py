@@ -286,6 +286,7 @@ async def test_a_vm_without_its_link_that_cannot_migrate_restarts_on_the_same_fi
 
 
 @pytest.mark.root("it makes a file immutable")
+@pytest.mark.usefixtures("real_firmware")
 async def test_a_vm_that_errors_have_paused_leaves_a_host_that_cannot_use_its_pool(
     new_data_directory, tmp_path
 ):

@@ -77,6 +77,7 @@ def refuse_writes(descriptor, is_refused):
     fcntl.ioctl(descriptor, SET_READ_ONLY, struct.pack("i", is_refused))
 
 
+@pytest.mark.usefixtures("real_firmware")
 async def test_a_takeover_locks_the_host_out_and_its_other_vm_resumes_once_its_copy_has_ended(
     new_data_directory, tmp_path, monkeypatch
 ):

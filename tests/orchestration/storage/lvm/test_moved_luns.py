@@ -41,6 +41,7 @@ async def wait_outdated(group, is_outdated):
 
 
 @pytest.mark.parametrize("is_by_operator", [False, True])
+@pytest.mark.usefixtures("real_firmware")
 async def test_a_paused_guest_is_resumed_on_the_new_device(
     host, tmp_path, monkeypatch, is_by_operator
 ):

@@ -1,0 +1,1 @@
+from tests.orchestration.firmware import halting_firmware as halting_firmware
