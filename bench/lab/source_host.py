@@ -159,6 +159,8 @@ class SourceHost:
             **{f"Sshd{part}Path": path for part, path in parts.items() if path.exists()},
             "HostKey": self.folder / "host_ecdsa",
             "AuthorizedKeysFile": self.folder / "authorized_keys",
+            # OpenSSH's first choice, a post-quantum exchange, takes most of a login's CPU time.
+            "KexAlgorithms": "curve25519-sha256",
             "PermitRootLogin": "yes",
             "StrictModes": "no",
             "PidFile": "/run/sshd.pid",
