@@ -22,6 +22,9 @@ from tests.waiting import DEADLINE, wait_until
 NAMES = "node-a", "node-b", "node-c"
 POOL = "team"
 PROJECT = "shop"
+_QUICK_STARTS = {"TF_DISABLE_PLUGIN_TLS": "1", "GOGC": "off", "GOMEMLIMIT": "512MiB"}
+"""Each command starts the provider several times. New certificates for the Unix socket between the
+two, and Go's collector, would take most of its CPU time. The guides' tests keep the certificates."""
 
 
 class Node(Machine):
@@ -111,8 +114,9 @@ class Cluster:
         return self.first.run("token", "create", "member", *options).strip()
 
     def variables(self, token: str) -> dict[str, str]:
-        """Return the environment that configures the provider."""
+        """Return the environment of OpenTofu, which also configures the provider."""
         return {
+            **_QUICK_STARTS,
             "NOVACRON_ENDPOINTS": ",".join(node.rest for node in self.nodes),
             "NOVACRON_CA_FILE": str(self.first.data / "pki/ca.pem"),
             "NOVACRON_TOKEN": token,
