@@ -45,6 +45,7 @@ _NAMESPACES = ("net", "uts", "mnt")
 _LIMITS = sorted({value for name, value in vars(resource).items() if name.startswith("RLIMIT_")})
 _CLONE_NEWNET = 0x40000000
 _MESSAGE_BYTES = 1 << 18
+_TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 
 Stream = int | IO[bytes]
 
@@ -205,9 +206,10 @@ def cpu_seconds() -> float:
     """Of the servers and the forks that were waited for, which :func:`os.times` does not have yet."""
     ticks = 0
     for server in list(_servers.values()):
-        fields = Path(f"/proc/{server.process.pid}/stat").read_text().rpartition(")")[2].split()
-        ticks += sum(map(int, fields[11:15]))
-    return ticks / os.sysconf("SC_CLK_TCK")
+        # Not through Path or open(): a test's patches of those are still in place when it is charged.
+        with io.FileIO(f"/proc/{server.process.pid}/stat") as stat:
+            ticks += sum(map(int, stat.readall().rpartition(b")")[2].split()[11:15]))
+    return ticks / _TICKS_PER_SECOND
 
 
 def kept() -> tuple[set[int], set[int]]:
