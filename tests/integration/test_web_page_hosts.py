@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 import shlex
 import signal
 import subprocess
@@ -322,17 +323,45 @@ def test_the_page_judges_the_quorum_and_the_voters_as_cluster_maintain_does(page
     assert failures("votersCheck", [(whole, nodes, nodes[0]) for nodes in lists]) == expected
 
 
+MISSED_QUERY = re.compile("Not up: |does not respond|no response within|node is unreachable")
+"""What a dialog says of a node that has just missed a query of 1 s, as on a busy machine."""
+ANSWERED = """{
+    const button = document.querySelector('dialog[open] .footer button:last-of-type');
+    button ? !button.disabled && button.closest('dialog').innerText : 'closed'
+}"""
+
+
+def open_drain_to(browser: Browser, name: str) -> bool:
+    """False if the dialog does not offer that node, since it keeps those that were up at its opening."""
+    browser.click("Drain", "header")
+    if name in browser.wait("document.querySelector('dialog[open] select').innerText"):
+        return True
+    browser.click("Cancel")
+    return False
+
+
+def check(browser: Browser, expected: str, fields: dict[str, Any] | None = None) -> None:
+    """Ask the dialog for its dry run, until it has one for which every node has responded."""
+
+    def is_complete() -> bool:
+        # An edit discards the last one.
+        browser.evaluate("document.querySelector('dialog form').dispatchEvent(new Event('input'))")
+        submit(browser, "Check", fields)
+        shown = " ".join(browser.wait(ANSWERED).split())
+        assert expected in shown or MISSED_QUERY.search(shown), shown
+        return expected in shown
+
+    wait_until(is_complete, f"a dry run with {expected!r}")
+
+
 def confirm_drain(browser: Browser) -> bool:
-    """False while a node is not up, which it is for a moment if it misses one query of 1 s."""
+    """False while the page refuses because of a missed query."""
     verb = browser.text("dialog button.primary")
     if verb == "Check":
-        assert "Not up: " in browser.text("dialog")
+        assert MISSED_QUERY.search(shown := browser.text("dialog")), shown
     browser.click(verb)
-    shown = browser.wait("""{
-        const button = document.querySelector('dialog[open] button.primary');
-        button ? !button.disabled && button.closest('dialog').innerText : 'closed'
-    }""")
-    assert shown == "closed" or verb == "Check" or "Not up: " in shown, shown
+    shown = browser.wait(ANSWERED)
+    assert shown == "closed" or verb == "Check" or MISSED_QUERY.search(shown), shown
     return bool(shown == "closed")
 
 
@@ -357,17 +386,16 @@ def test_a_host_is_maintained_lost_and_removed_and_the_rest_shut_down(
 
     go(page, "/overview/node-c/maintenance")
     page.wait_for_text("node-c is not safe to reboot")
-    page.click("Drain", "header")
-    submit(page, "Check", {"Destination node": "node-b"})
-    page.wait_for_text("web node-b", "dialog")
+    wait_until(lambda: open_drain_to(page, "node-b"), "node-b as a destination")
+    check(page, "web node-b", {"Destination node": "node-b"})
     look(page, "dialog-drain")
     page.click("Cancel")
     page.click("Drain for maintenance")
-    submit(page, "Check")
-    page.wait_for_text("web node-", "dialog")
+    check(page, "web node-")
     wait_until(lambda: confirm_drain(page), "the page to accept the drain")
-    page.wait_for_text("node-c is safe to reboot")
+    # In this order: the notice leaves after five seconds, and the view may take longer to follow.
     done(page, "Drain node-c for maintenance")
+    page.wait_for_text("node-c is safe to reboot")
     assert c.ask("vms")["vms"] == []
     assert is_foreign_claim(c.ask("node/capacity")["reason"], "a run of the command")
     look(page, "host-maintenance")
@@ -418,8 +446,7 @@ def test_a_host_is_maintained_lost_and_removed_and_the_rest_shut_down(
     page.wait_for_text("No node that responds is shutting down", "dialog")
     page.click("Close", "dialog")
     page.click("Shut down cluster")
-    submit(page, "Check", {"Time for each guest": "90 s"})
-    page.wait_for_text("these nodes stop: node-a, node-b", "dialog")
+    check(page, "these nodes stop: node-a, node-b", {"Time for each guest": "90 s"})
     look(page, "dialog-shutdown")
     submit(page, "Shut down")
     page.wait_for_text("Stopped node-b. node-a stops last", "dialog")
