@@ -17,7 +17,6 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 import trio
@@ -43,15 +42,16 @@ class Listener(trio.abc.Instrument):
     """Runs inside a node and records when each peer's cordon reason arrives by gossip."""
 
     def __init__(self, path: Path) -> None:
+        from novacron.orchestration.nodes.calls import HostReport
         from novacron.orchestration.nodes.neighbours import Neighbours
 
         hear = Neighbours.receive_report
 
-        def record_arrival(self: Neighbours, id: str, report: Any) -> None:
+        def record_arrival(self: Neighbours, id: str, report: HostReport | None) -> None:
             hear(self, id, report)
-            if report is not None and report["host"]["reason"]:
+            if report is not None and report.host and (reason := report.host.get("reason")):
                 with path.open("a") as file:
-                    file.write(f"{report['host']['reason']} {time.monotonic()}\n")
+                    file.write(f"{reason} {time.monotonic()}\n")
 
         path.touch()
         Neighbours.receive_report = record_arrival  # type: ignore[method-assign]
