@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -14,23 +15,26 @@ from tests.simulation import campaign
 ROOT = Path(__file__).parents[2]
 
 
-def simulate(*options):
+def simulate(*options, allocator="pymalloc"):
     command = [sys.executable, "-m", "tests.simulation", *options]
-    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    environment = os.environ | {"PYTHONMALLOC": allocator}
+    return subprocess.run(
+        command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False
+    )
 
 
 @pytest.mark.slow
-def test_a_seed_gives_the_same_trace_in_another_process_and_another_seed_does_not():
-    def run(seed):
-        done = simulate(f"--seed={seed}", "--faults=4", "--nodes=3", "--json")
+def test_a_seed_gives_the_same_trace_in_another_process_with_another_heap():
+    def run(allocator):
+        done = simulate("--seed=1", "--faults=4", "--nodes=3", "--json", allocator=allocator)
         assert done.returncode == 0, done.stderr
         return json.loads(done.stdout)
 
-    first, again, other = run(1), run(1), run(2)
+    first, again = run("pymalloc"), run("malloc")
     assert (first["faults"], first["violations"]) == (4, 0)
     assert first["cpu_seconds"] > 0
     assert {"automatic_migrations", "growths", "ejections"} <= first.keys()
-    assert first["trace_digest"] == again["trace_digest"] != other["trace_digest"]
+    assert first["trace_digest"] == again["trace_digest"]
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ That takes a few milliseconds, so the random faults of a campaign seldom meet it
 from __future__ import annotations
 
 import itertools
-from functools import partial
+from functools import cache, partial
 
 import pytest
 import trio
@@ -28,6 +28,9 @@ pytestmark = pytest.mark.slow
 POINTS = 24
 """How many of the hand-over's steps are struck, at even distances."""
 FAULT_SECONDS = {"power_off": 130, "kill_node": 1, "freeze_node": 40, "isolate": 40}
+CASES = [
+    *itertools.product(("shared", "replica"), FAULT_SECONDS, ("source", "destination", "both"))
+]
 
 
 def begin(fault, host):
@@ -109,13 +112,16 @@ async def strike_handover(world, kind, fault, victims, steps):
         assert not parts.tasks.unfinished(), one.name
 
 
-@pytest.mark.parametrize("victims", ["source", "destination", "both"])
-@pytest.mark.parametrize("fault", FAULT_SECONDS)
-@pytest.mark.parametrize("kind", ["shared", "replica"])
+@cache
+def total_steps(kind):
+    return simulate(partial(count_steps, kind=kind), seed=1)
+
+
+@pytest.mark.parametrize(("kind", "fault", "victims"), CASES)
 def test_one_node_runs_the_vm_after_a_fault_in_its_hand_over(kind, fault, victims):
-    total = simulate(partial(count_steps, kind=kind), seed=1)
-    first = len(fault + victims + kind)
-    for point in share(range(POINTS), 12, first):
+    total = total_steps(kind)
+    # Seven shares no factor with the number of points, so the cases together strike each of them.
+    for point in share(range(POINTS), POINTS, 7 * CASES.index((kind, fault, victims))):
         steps = 1 + point * total // POINTS
         options = {"kind": kind, "fault": fault, "victims": victims, "steps": steps}
         try:

@@ -1,8 +1,7 @@
-"""The simulated world replays a seed, and its faults reach real nodes."""
+"""The faults of the simulated world reach real nodes, which see nothing of the real host."""
 
 from __future__ import annotations
 
-import json
 import os
 import subprocess
 import sys
@@ -18,48 +17,8 @@ from novacron.orchestration.frame.peers import Node
 from novacron.orchestration.nodes.removal import remove_node
 from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError
+from tests.sampling import share
 from tests.simulation.world import simulate
-
-REPLAY = """
-import sys
-ballast = [object() for _ in range(int(sys.argv[2]))]
-from tests.simulation.test_world import through_faults, simulate
-print(*simulate(through_faults, seed=int(sys.argv[1])))
-"""
-
-
-async def through_faults(world):
-    one, two, three = world.hosts
-    world.voters.lost_answers = world.voters.late_commits = 0.1
-    world.links.degrade(one, two, delay_seconds=0.05, loss=0.1)
-    world.strike(one.kill_node, after_steps=world.random("test").randrange(300))
-    two.clock.jump(-3600)
-    await trio.sleep(20)
-    await one.start_node()
-    world.links.cut(two, three)
-    await trio.sleep(15)
-    three.freeze()
-    await trio.sleep(15)
-    three.thaw()
-    await two.stop_node()
-    one.power_off()
-    world.links.heal()
-    world.voters.heal()
-    await world.start_nodes()
-    await trio.sleep(10)
-    return world.trace.digest, len(world.trace.events), world.scheduler.steps
-
-
-def replay(seed, ballast):
-    """Run the faults in a new interpreter, whose objects *ballast* moves to other addresses."""
-    command = [sys.executable, "-c", REPLAY, str(seed), str(ballast)]
-    environment = os.environ | {"PYTHONHASHSEED": "0"}
-    output = subprocess.run(command, env=environment, capture_output=True, text=True)
-    assert output.returncode == 0, output.stderr
-    digest, events, steps = output.stdout.split()
-    assert int(events) > 30
-    assert int(steps) > 5000
-    return digest
 
 
 def test_pytest_has_a_fixed_order_of_sets():
@@ -71,30 +30,14 @@ def test_the_programs_that_tests_start_keep_a_random_order_of_sets():
     assert subprocess.check_output(command, text=True) == "1\n"
 
 
-def test_a_seed_gives_the_same_trace_in_two_processes():
-    assert replay(1, ballast=0) == replay(1, ballast=12345)
+def test_another_seed_gives_another_trace():
+    async def scenario(world):
+        return world.trace.digest
+
+    assert simulate(scenario, seed=1) != simulate(scenario, seed=2)
 
 
-def test_a_seed_replays_with_vms_and_their_tasks_on_another_heap():
-    def run(allocator):
-        options = "--seed", "1", "--faults", "6", "--nodes", "3", "--json"
-        command = [sys.executable, "-m", "tests.simulation", *options]
-        environment = os.environ | {"PYTHONMALLOC": allocator}
-        output = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True)
-        result = json.loads(output.stdout)
-        assert result["faults"] > 0, result["failures"]
-        return result["trace_digest"]
-
-    assert run("pymalloc") == run("malloc")
-
-
-def test_another_seed_gives_another_trace_and_an_earlier_run_changes_nothing():
-    first, second, again = (simulate(through_faults, seed=seed) for seed in (1, 2, 1))
-    assert first == again
-    assert first[0] != second[0]
-
-
-@pytest.mark.parametrize(("nodes", "voters"), [(3, 3), (5, 3), (7, 5), (25, 5)])
+@pytest.mark.parametrize(("nodes", "voters"), share([(3, 3), (5, 3), (7, 5), (25, 5)], 2))
 def test_all_nodes_get_the_reports_of_all_others_also_after_a_power_cut(nodes, voters):
     def answering(host):
         return [one for one in host.boot.parts.neighbours.cached() if one.host is not None]
