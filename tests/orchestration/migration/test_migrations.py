@@ -19,6 +19,7 @@ from novacron.orchestration.migration import (
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.storage.requests import DeleteSnapshot, ResizeDisk, TakeSnapshot
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
+from tests.orchestration.firmware import halting_firmware as halting_firmware
 from tests.orchestration.qemu_host import (
     MIB,
     boot_with_disk,

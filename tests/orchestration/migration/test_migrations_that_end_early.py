@@ -14,6 +14,7 @@ from novacron.orchestration.migration.requests import MigrateVm
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.live import migration, mirroring
 from novacron.vm.storage.images.store import index_file
+from tests.orchestration.firmware import halting_firmware as halting_firmware
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
 from tests.orchestration.qemu_host import bring, create, ended, state, until
 from tests.vm.disk_files import raw_disk

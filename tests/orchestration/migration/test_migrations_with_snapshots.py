@@ -9,6 +9,7 @@ from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.storage.requests import DeleteSnapshot, ResizeDisk, RestoreSnapshot
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from tests.listing import matching
+from tests.orchestration.firmware import halting_firmware as halting_firmware
 from tests.orchestration.qemu_host import (
     MIB,
     answering,

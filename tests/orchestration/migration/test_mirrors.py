@@ -18,6 +18,7 @@ from novacron.vm.storage import (
     qcow2,
     write_back,
 )
+from tests.orchestration.firmware import halting_firmware as halting_firmware
 from tests.orchestration.migration.test_migrations import move, runs
 from tests.orchestration.qemu_host import (
     MIB,

@@ -16,6 +16,7 @@ from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for
+from tests.orchestration.firmware import halting_firmware as halting_firmware
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
 from tests.orchestration.qemu_host import MIB, create, ended, failure, until
 from tests.vm_names import vm_named
