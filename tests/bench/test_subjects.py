@@ -1,4 +1,4 @@
-"""One short run of each benchmark, for the figures that it yields and never for their values."""
+"""One short run of each benchmark, for the figures that it yields and never for a time."""
 
 from __future__ import annotations
 
@@ -117,6 +117,9 @@ RUNS = {
     "pba": Run("", "mean.mae_to_ar10 mean.worst_to_simple mean.coverage us_per_link"),
 }
 
+# These count bytes, so they are the same on every machine.
+BOUNDS = {"read_to_changed": (1, 1), "stored_to_changed": (1, 1.2), "file_read_to_data": (0, 0.5)}
+
 # A subject goes on after one of its parts has failed, and says so under such a key.
 FAILURE_KEYS = {"error", "errors", "failed_rounds", "left_out"}
 
@@ -149,4 +152,6 @@ def test_a_short_run_yields_its_figures(subject: str, tmp_path: Path) -> None:
         value = result.get(tuple(figure.split(".")))
         assert isinstance(value, int | float), figure
         assert math.isfinite(value), figure
+        least, most = BOUNDS.get(figure, (-math.inf, math.inf))
+        assert least <= value <= most, figure
     assert "<svg" in plot.read_text()

@@ -107,8 +107,9 @@ async def test_a_cable_may_be_pulled_as_soon_as_the_command_says_so(tmp_path: Pa
 
         hosts[2].cut("second")
         with trio.fail_after(DEADLINE):
-            while "not reach n3 over both networks" not in await hosts[0].run("node", "address"):
-                await trio.sleep(1)
+            while True:
+                if "not reach n3 over both networks" in await hosts[0].run("node", "address"):
+                    break
 
 
 async def test_a_voter_starts_and_joins_anew_while_its_first_link_is_down(tmp_path: Path) -> None:
