@@ -22,7 +22,7 @@ from novacron.orchestration.frame.peers import Node, Peers, PeerStartingError, U
 from novacron.orchestration.nodes.calls import HOST_READ, ROOM, Hearsay, HostQuery, HostReport, Room
 from novacron.orchestration.nodes.status import HostStatus, read_host
 from novacron.orchestration.nodes.vm_list import VmList
-from novacron.pacing import clock
+from novacron.pacing import clock, stalls
 from novacron.record import Record
 from novacron.tasks.references import MIN_ID_PREFIX_LENGTH
 from novacron.units import VmId
@@ -380,7 +380,7 @@ class Neighbours:
                 else timeout_seconds
             )
             responses[id] = VmUnresponsiveError(f"no response within {limit_seconds:g} s")
-            with trio.move_on_after(limit_seconds):
+            with stalls.move_on_after(limit_seconds):
                 try:
                     responses[id] = await self._query_node(id, question)
                 except NovaCronError as exc:

@@ -273,3 +273,17 @@ def test_a_node_is_named_by_name_id_or_the_beginning_of_it(board):
         a.find("bbbb")
     with pytest.raises(VmNotFoundError, match="node x"):
         a.find("x")
+
+
+async def test_a_node_that_stalls_does_not_blame_the_one_that_it_has_asked(board, autojump_clock):
+    a, b = Host(board, "a"), Host(board, "b", "db")
+    tell = b.neighbours._report
+
+    async def tell_after_a_stall(asked):
+        autojump_clock.jump(2 * neighbours.POLL_TIMEOUT_SECONDS)
+        await trio.sleep(0.01)
+        return await tell(asked)
+
+    b.neighbours._report = tell_after_a_stall
+    [other] = await a.neighbours.query_all()
+    assert (other.state, [vm["name"] for vm in other.vms]) == ("answers", ["db"])
