@@ -24,6 +24,7 @@ import pytest
 
 from guest import qemu10
 from novacron.cli.sizes import parse_size
+from tests.integration import fork_server
 from tests.model.machine import run_episode
 from tests.model.mounts import mount_firmware, mount_tmpfs
 from tests.model.nodes import Cluster
@@ -133,7 +134,7 @@ def main() -> int:
         counts = sorted((one, n) for (of, one), n in steps.tally.items() if of == kind)
         print(f"{kind:32}", ", ".join(f"{n} {outcome}" for outcome, n in counts))
     print(steps.counts)
-    seconds, cpu_seconds = time.monotonic() - began, sum(os.times()[:4])
+    seconds, cpu_seconds = time.monotonic() - began, sum(os.times()[:4]) + fork_server.cpu_seconds()
     print(f"{steps.done} steps in {seconds:.0f} s and {cpu_seconds:.0f} s of CPU")
     return 0 if passed else 1
 
