@@ -6,24 +6,22 @@ import argparse
 import sys
 
 from tests.suites import preparation
-from tests.suites.stages import COSTS, MAKE, PYTHON, Stages, run_stages
+from tests.suites.stages import COSTS, MAKE, Stages, run_stages
 from tests.suites.table import GATE, Table
 
 
 def plan(stages: Stages) -> None:
     """The order keeps two CPUs busy without starving a test."""
     preparation.install_packages(stages)
-    # It copies the sources before `make develop` writes among them.
-    build = sys.executable, "-m", "tests.host.builds", "package", "root", "previous"
-    builds = stages.begin("Package and root of the hosts", *build)
+    builds = preparation.begin_builds_for_hosts(stages)
     preparation.build_environment(stages)
     stages.run("Linters", *MAKE, "lint")
     preparation.build_provider(stages)
-    stages.run("Checks of the provider", *MAKE, "lint-provider")
+    provider = stages.begin("Checks of the provider", *MAKE, "lint-provider")
     preparation.compile_tests(stages, "quick")
     preparation.compile_tests(stages, GATE)
-    if stages.finish(builds):
-        stages.run("Wheel of the hosts", PYTHON, "-m", "tests.host.builds", "wheel", "client")
+    stages.finish(provider)
+    stages.finish(builds)
     # Each file on the hosts is one sequence that often waits, which leaves room for two workers.
     files = " ".join(Table.read().on_hosts(GATE))
     hosts = stages.begin("Installed hosts", *MAKE, "test-host", COSTS, f"ARGS={files}")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 
 from tests.suites import preparation
-from tests.suites.stages import COSTS, MAKE, Stages, run_stages
-from tests.suites.table import LONG
+from tests.suites.stages import COSTS, MAKE, PYTHON, Stages, run_stages
+from tests.suites.table import LONG, Table
 
 # The soak injects three times as many faults, and fuzzes five times as many inputs.
 SANITIZERS = *MAKE, "-C", "native/tests", "sanitize", "thread", "FAULTS=500"
@@ -15,14 +15,20 @@ FUZZERS = *MAKE, "-C", "native/fuzz", "RUNS=100000"
 
 def plan(stages: Stages) -> None:
     preparation.install_packages(stages)
+    builds = preparation.begin_builds_for_hosts(stages, "previous")
     preparation.build_environment(stages)
     preparation.unpack_lab_kernel(stages)
     preparation.build_provider(stages)
     preparation.compile_tests(stages, LONG)
-    stages.run("Tests of the long set", *MAKE, "test", COSTS, f"SUITE={LONG}")
-    stages.run("Disks and migration on QEMU 10", *MAKE, "test-qemu10", COSTS)
     stages.run("C tests under the sanitizers", *SANITIZERS)
     stages.run("Fuzzers", *FUZZERS)
+    if stages.finish(builds):
+        stages.run("Wheel of the hosts", PYTHON, "-m", "tests.host.builds", "wheel", "client")
+    stages.run("Tests of the long set", *MAKE, "test", COSTS, f"SUITE={LONG}")
+    files = " ".join(Table.read().on_hosts(LONG))
+    hosts = stages.begin("Installed hosts", *MAKE, "test-host", COSTS, f"ARGS={files}")
+    stages.run("Disks and migration on QEMU 10", *MAKE, "test-qemu10", COSTS, "JOBS=2")
+    stages.finish(hosts)
 
 
 if __name__ == "__main__":

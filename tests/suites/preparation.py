@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from tests.suites.stages import MAKE, PYTHON, Stages
+import sys
+
+from tests.suites.stages import MAKE, PYTHON, Stage, Stages
 
 # With those that build the hosts, so that no stage in the background needs apt.
 PACKAGES = (
@@ -13,6 +15,15 @@ PACKAGES = (
 
 def install_packages(stages: Stages) -> None:
     stages.prepare("Debian packages", "tests/install-packages", *PACKAGES)
+
+
+def begin_builds_for_hosts(stages: Stages, *more: str) -> Stage:
+    """Call it before `build_environment`, which writes among the sources that these copy.
+
+    If a build fails, the tests of the hosts meet the same failure and report it.
+    """
+    build = sys.executable, "-m", "tests.host.builds", "package", "root", *more
+    return stages.begin("Package and root of the hosts", *build)
 
 
 def build_environment(stages: Stages) -> None:

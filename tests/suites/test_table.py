@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.table import GATE, HOSTS, LONG, RELEASE, ROOT, Table
+from tests.suites.table import GATE, LONG, RELEASE, ROOT, Table
 
 TESTS = ROOT / "tests"
 TABLE = tomllib.loads((TESTS / "suites.toml").read_text())
@@ -44,10 +44,9 @@ def test_no_path_is_in_two_sets() -> None:
 
 
 def test_the_set_of_a_file_runs_it(sets: dict[str, str | None]) -> None:
-    """Only the release set names each file to pytest, and the long set boots no hosts."""
+    """Only the release set names each file to pytest."""
     collected = [file for file in sets if sets[file] in (GATE, LONG)]
     assert not [file for file in collected if not Path(file).name.startswith("test_")]
-    assert not [file for file in collected if file.startswith(HOSTS) and sets[file] == LONG]
 
 
 def test_every_named_path_has_tests(sets: dict[str, str | None]) -> None:
