@@ -104,6 +104,8 @@ async def test_the_vm_the_doctor_and_the_metric_follow_the_array(
     async def is_reported(why, remedy):
         await until(lambda: why in b.parts.fence.exposed(db), "the VM's exposure")
         assert remedy in b.parts.fence.exposed(db)
+        # Until the host has its forgotten key again, the doctor rightly reports that instead.
+        await until(lambda: not b.parts.lvm.fencing.own("san").why_not_writable, "its registration")
         found = (await findings(b.parts))["reservations san"]
         assert (found.code, why in found.summary) == ("lvm.reservations_lost", True)
         assert remedy in found.remedy
