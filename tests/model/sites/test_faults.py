@@ -13,6 +13,7 @@ from tests.sampling import soak_only
 pytestmark = [needs_lab, pytest.mark.slow]
 
 
+@pytest.mark.timeout(3600)
 def test_two_sites_pass_a_switch_and_a_cut_link() -> None:
     run(1, 2, only=("switch", "cut_link"))
 
