@@ -19,7 +19,6 @@ from novacron.cli.backups.files.staging import staging_for
 from novacron.cli.backups.files.tar_members import DamagedArchiveError
 from novacron.cli.backups.files.unpacking import MAX_DEPTH, Unpacker
 from tests.cli.backups.files.archives import archive, file, folder, hard_link, link, member
-from tests.sampling import examples
 
 
 def unpack(destination, blocks, *, overwrite=False, umask=0):
@@ -107,7 +106,7 @@ TARGETS = PATHS | st.sampled_from([OUTSIDE, f"{OUTSIDE}/secret", "../../outside"
 ENTRIES = st.tuples(PATHS, st.sampled_from(KINDS), TARGETS, st.sampled_from([0o700, 0o7777]))
 
 
-@settings(max_examples=examples(300))
+@settings(max_examples=300)
 @given(st.lists(ENTRIES, max_size=8), st.sampled_from([True, True, True, False]))
 def test_no_archive_changes_anything_outside_the_destination(entries, has_top):
     with tempfile.TemporaryDirectory() as temporary:
