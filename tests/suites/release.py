@@ -15,10 +15,16 @@ from tests.suites.stages import MAKE, PYTHON, Stages, run_stages
 from tests.suites.table import HOSTS, ROOT, Table
 
 PARTS = "lab", "models", "trials", "matrix", "soak", "benches"
-LAB, MODELS, _, MATRIX, SOAK, _ = PARTS
+_, MODELS, _, MATRIX, SOAK, _ = PARTS
 
 _CAN_RUN_LARGER = re.compile(r'tests\.sampling|import sampling|"KILLS"')
-_STORIES = {"tests/lab/nfs/story.py": "test-nfs", "tests/lab/san/story.py": "test-san"}
+_IN_KERNEL = "tests/lab/guest/"
+_OWN_TARGETS = {
+    "tests/lab/nfs/story.py": ["test-nfs"],
+    "tests/lab/san/story.py": ["test-san"],
+    # It is one long test, and a kernel that prints nothing for minutes counts as hung.
+    f"{_IN_KERNEL}networks_on_nodes.py": ["test-lab", f"ARGS={_IN_KERNEL}networks_on_nodes.py -s"],
+}
 
 
 @dataclass(frozen=True)
@@ -65,9 +71,9 @@ def _part_of(file: str, table: Table) -> str | None:
 
 
 def _command(part: str, file: str) -> Sequence[str]:
-    if file in _STORIES:
-        return *MAKE, _STORIES[file]
-    if part == LAB:
+    if file in _OWN_TARGETS:
+        return *MAKE, *_OWN_TARGETS[file]
+    if file.startswith(_IN_KERNEL):
         return *MAKE, "test-lab", f"ARGS={file}"
     if part == MATRIX:
         return *MAKE, "test-matrix", f"ARGS={file}"

@@ -40,6 +40,12 @@ def test_every_file_of_the_set_is_a_check_and_earlier_sets_run_again_larger():
     assert "tests/test_durable.py" not in parts
 
 
+def test_a_file_that_boots_its_own_kernel_does_not_run_inside_another():
+    commands = {check.name: check.command for check in release.all_checks(Table.read())}
+    assert "test-lab" in commands["tests/lab/guest/test_rxe.py"]
+    assert "test-lab" not in commands["tests/guest/disk_pauses_kvm.py"]
+
+
 def test_a_folder_chooses_its_files_and_not_its_namesakes():
     check = release.Check("lab", "tests/lab/guest/test_rxe.py", [])
     assert all(map(check.is_chosen_by, ["lab", "tests/lab/", "tests/lab/guest/test_rxe.py"]))
