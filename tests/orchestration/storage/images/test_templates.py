@@ -260,6 +260,7 @@ async def test_a_node_that_is_killed_meanwhile_ends_with_one_image(host, moment)
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("real_firmware")
 async def test_a_guest_without_a_fallback_loader_boots_from_a_running_template(host, tmp_path):
     (tmp_path / "esp").mkdir()
     for name, path in zip(
