@@ -93,6 +93,13 @@ def on_record(node: Node, action: str) -> list[dict[str, Any]]:
     return [record for record in records(node) if record["action"] == action]
 
 
+async def concluded(node: Node, action: str) -> list[dict[str, Any]]:
+    """The records of *action*, once the last call has its outcome, which follows its response."""
+    while (found := on_record(node, action)) and found[-1]["outcome"] == "started":
+        await trio.sleep(0.01)
+    return found
+
+
 def outcomes(node: Node, action: str) -> list[str]:
     return [record["outcome"] for record in on_record(node, action)]
 

@@ -21,7 +21,7 @@ from novacron.api.rest.router import Router
 from novacron.cluster.state.component import StateComponent
 from novacron.orchestration.nodes.calls import CALL
 from novacron.security import Principal, Role
-from tests.api.calling import calling, on_record, outcomes
+from tests.api.calling import calling, concluded, on_record, outcomes
 from tests.api.nodes import Pair
 from tests.api.vm_layer import (
     MIB,
@@ -52,7 +52,7 @@ async def test_a_vm_is_stopped_from_another_node_and_its_task_followed(
     assert (await pair.b.get("/tasks"))["tasks"][0] == task
     assert (await pair.a.get("/tasks"))["tasks"] == []
     for node, actor in ((pair.a, f"token:{who}"), (pair.b, f"token:{who}@{pair.a.id}")):
-        begun, ended = on_record(node, "vm.stop")
+        begun, ended = await concluded(node, "vm.stop")
         assert (begun["outcome"], ended["outcome"]) == ("started", "success")
         assert begun["actor"] == actor
         assert begun["target"] == "/api/v1/vms/web/stop"
@@ -81,7 +81,7 @@ async def test_the_vms_node_records_the_client_behind_a_trusted_proxy(
     for proxy, client_address in (("192.0.2.7", "198.51.100.1"), ("192.0.2.8", "192.0.2.7")):
         async with calling(pair.a, Role.OPERATOR, trusted_proxies=(proxy,)) as client:
             await client.post("/api/v1/vms/web/stop", headers={"x-forwarded-for": "198.51.100.1"})
-        record = on_record(pair.b, "vm.stop")[-1]
+        record = (await concluded(pair.b, "vm.stop"))[-1]
         assert (record["source"], record["details"]["client"]) == (pair.a.id, client_address)
 
 

@@ -16,7 +16,7 @@ from novacron.orchestration.nodes.vm_catalog.records import VMS
 from novacron.orchestration.nodes.vm_history.vm_search import VmSearch
 from novacron.orchestration.vms.component import Vms
 from novacron.orchestration.vms.power_commands import VmPowerCommands
-from tests.api.calling import on_record
+from tests.api.calling import concluded
 from tests.api.grpc.client import connected
 from tests.api.nodes import Node, Pair
 from tests.api.projects.teams import add_project, call, other_id, token, upload
@@ -48,7 +48,7 @@ async def test_a_name_on_another_node_wins_over_a_local_id(pair: Pair) -> None:
     async with connected(pair.a) as grpc:
         assert (await grpc.call("VmRead", vm=name)).id == named["id"]
     assert await status(pair.a, "GET", f"/vms/{name}/export") == 200
-    assert on_record(pair.b, "vm.export")[-1]["details"]["id"] == named["id"]
+    assert (await concluded(pair.b, "vm.export"))[-1]["details"]["id"] == named["id"]
 
     assert (await call(pair.a, "DELETE", f"/vms/{name}"))["subject"] == name
     for node in (pair.a, pair.b):

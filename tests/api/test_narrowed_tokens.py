@@ -14,7 +14,7 @@ import trio
 
 from novacron.dwcp import Dwcp
 from novacron.security import Role
-from tests.api.calling import calling, on_record, records
+from tests.api.calling import calling, concluded, records
 from tests.api.nodes import Node
 from tests.api.transfers import SLOW_BPS, Sender, request
 
@@ -96,7 +96,7 @@ async def test_it_steers_its_own_transfers_alone(sender: Sender, ids: tuple[str,
             untouched = await node.get(f"/transfers/{foreign}")
             assert untouched["state"] not in ("paused", "cancelled")
             assert untouched["limit_bps"] == SLOW_BPS
-            *_, before, after = on_record(node, f"transfer.{verb}")
+            *_, before, after = await concluded(node, f"transfer.{verb}")
             assert (before["outcome"], after["outcome"]) == ("started", "denied")
             assert after["target"] == foreign
 

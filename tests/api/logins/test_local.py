@@ -28,7 +28,7 @@ from novacron.log.redaction import mask
 from novacron.network import Network
 from novacron.security import Role
 from novacron.security.access import passwords
-from tests.api.calling import calling, on_record, records
+from tests.api.calling import calling, concluded, on_record, records
 from tests.api.grpc.client import Client, connected, failure
 from tests.api.logins.people import HOME, PASSWORD, SEED, Visitor, admin_of, services_of, totp
 from tests.api.nodes import Node, Pair, running
@@ -91,7 +91,7 @@ async def test_a_person_logs_in_on_one_node_and_is_named_on_the_other(
 
     # The audit log is the only place that names the creator of a node's token.
     token = await ada.ok("POST /tokens", name="ci", role="viewer", scope="node")
-    creation = on_record(b, "token.create")[-1]
+    creation = (await concluded(b, "token.create"))[-1]
     assert (creation["actor"], creation["target"]) == ("user:ada", token["id"])
 
     # An administrator's login works for changes on any node, and shows them there at once.

@@ -15,7 +15,7 @@ from novacron.api.logins.records import USERS
 from novacron.api.websocket import streams
 from novacron.cluster.state import backup_file
 from novacron.vm import versions
-from tests.api.calling import on_record
+from tests.api.calling import concluded
 from tests.api.logins.people import PASSWORD, Visitor, admin_of, services_of
 from tests.api.nodes import Node, Pair
 from tests.api.projects.teams import add_project
@@ -83,7 +83,7 @@ async def test_a_member_manages_own_tokens_through_any_node(
     rotated = Visitor(pair.b, (await bob.ok(f"POST {route}/rotate", grace=0))["secret"])
     assert (await role_of(ci), await role_of(rotated)) == (ENDED, "operator")
     assert await rotated.code("DELETE /vms/absent") == "vm.not_found"
-    assert on_record(pair.b, "vm.delete")[-1]["details"]["token_owner"] == "bob"
+    assert (await concluded(pair.b, "vm.delete"))[-1]["details"]["token_owner"] == "bob"
     await bob.ok(f"DELETE {route}")
     assert await role_of(rotated) == ENDED
     reader = await token_of(eve, "viewer")
@@ -243,7 +243,7 @@ async def test_removing_a_user_lists_and_revokes_their_tokens_on_all_nodes(pair:
     removed = await other.ok("DELETE /users/ada?revoke_tokens=true")
     assert [one["state"] for one in removed["created_tokens"]["tokens"]] == ["revoked"] * 3
     assert [await role_of(one) for one in (shared, on_b, child, kept)] == [*[ENDED] * 3, "admin"]
-    assert on_record(pair.b, "token.revoke")[-1]["target"] == id_of(on_b)
+    assert (await concluded(pair.b, "token.revoke"))[-1]["target"] == id_of(on_b)
 
     removed = await admin.ok("DELETE /users/ada@example.com")
     assert [one["state"] for one in removed["created_tokens"]["tokens"]] == ["active"]

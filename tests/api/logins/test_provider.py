@@ -12,7 +12,7 @@ import trio
 from novacron.api.logins import oidc
 from novacron.api.logins import provider as provider_logins
 from novacron.cluster.state.component import StateComponent
-from tests.api.calling import on_record
+from tests.api.calling import concluded, on_record
 from tests.api.logins.people import PASSWORD, Visitor, admin_of, services_of
 from tests.api.nodes import Pair
 from tests.api.routes import OPERATIONS
@@ -124,7 +124,7 @@ async def test_people_of_a_provider_get_the_roles_of_their_groups(
         caller = await ada.at(pair.b).ok("GET /whoami")
         assert (caller["name"], caller["resources"]) == ("ada", ["project:shop"])
         [opening] = [
-            one for one in on_record(pair.a, "login.provider") if one["outcome"] == "success"
+            one for one in await concluded(pair.a, "login.provider") if one["outcome"] == "success"
         ]
         assert (opening["actor"], opening["details"]["subject"]) == ("user:ada", "u1")
         assert await at_a.refusal("ada") == "login.refused"

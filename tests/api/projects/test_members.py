@@ -23,7 +23,7 @@ from novacron.orchestration.networks.records import NICS
 from novacron.orchestration.nodes.calls import CALL
 from novacron.security.access.policy import RULES
 from novacron.security.access.roles import Role
-from tests.api.calling import on_record
+from tests.api.calling import concluded
 from tests.api.grpc.client import connected, failure
 from tests.api.nodes import Node, Pair
 from tests.api.projects.teams import (
@@ -389,7 +389,7 @@ async def test_each_kind_of_caller_has_its_projects(
         ):
             assert (await admin.get(f"/vms/{reference}")).json()["name"] == name
         assert (await admin.patch("/vms/web", json={"description": "x"})).is_success
-        assert on_record(node, "vm.edit")[-1]["details"]["project"] == "shop"
+        assert (await concluded(node, "vm.edit"))[-1]["details"]["project"] == "shop"
         for project, status in (("absent", 404), ("a b", 422)):
             response = await admin.get("/vms", headers={"Novacron-Project": project})
             assert response.status_code == status

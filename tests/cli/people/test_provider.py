@@ -14,7 +14,7 @@ from novacron.api.logins.accounts import Accounts, no_quorum_error
 from novacron.api.logins.records import USERS
 from novacron.cli.people import last_administrator, provider_changes
 from novacron.cluster.state.component import StateComponent
-from tests.api.calling import on_record
+from tests.api.calling import concluded
 from tests.api.logins.people import PASSWORD, Visitor, services_of
 from tests.api.logins.people import patience as patience
 from tests.api.logins.test_provider import as_declared
@@ -39,10 +39,9 @@ async def test_set_replaces_edit_keeps_and_test_shows(
             before = await admin.ok("GET /provider")
             assert "changed client secret" in await run("provider edit --secret", SECRET)
             assert await admin.ok("GET /provider") == before
-            assert (
-                on_record(console.node, "provider.edit")[-1]["details"]["settings"]
-                == "client_secret"
-            )
+            assert (await concluded(console.node, "provider.edit"))[-1]["details"][
+                "settings"
+            ] == "client_secret"
             assert "nothing to change" in await run("provider edit", fails=1)
             await run("provider edit --issuer http://id.invalid", fails=1)
             provider.path = "/other"
