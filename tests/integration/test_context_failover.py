@@ -84,9 +84,8 @@ def test_logins_consoles_and_events_outlast_the_node_of_their_context(
         events.until(b"CHANGE")
 
         assert a.process is not None
-        console.shown = b""
         a.process.send(signal.SIGSTOP)
-        console.until(b"lost the connection")
+        console.past(b"lost the connection")
         console.until(b"to detach")
         console.type(b"\recho $((6 * 7))\r")
         console.until(b"\n42\r")

@@ -8,6 +8,7 @@ import select
 import subprocess
 import sys
 import termios
+import time
 
 from tests.waiting import DEADLINE
 
@@ -31,9 +32,16 @@ class Terminal:
         self.shown = b""
 
     def until(self, wanted: bytes) -> None:
+        deadline = time.monotonic() + 2 * DEADLINE
         while wanted not in self.shown:
-            assert select.select([self.ours], [], [], 60)[0], self.shown
+            left = deadline - time.monotonic()
+            assert left > 0 and select.select([self.ours], [], [], left)[0], (wanted, self.shown)
             self.shown += os.read(self.ours, 65536)
+
+    def past(self, wanted: bytes) -> None:
+        """Wait for *wanted* and forget it, with all before it. What came in the same read stays."""
+        self.until(wanted)
+        self.shown = self.shown.partition(wanted)[2]
 
     def type(self, keys: bytes) -> None:
         os.write(self.ours, keys)

@@ -87,10 +87,8 @@ def test_a_console_is_opened_again_when_the_node_is_back(
     console = terminal("vm", "console", "web")
     console.until(b"login: ")
     console.type(b"off\r")
-    console.until(b"reconnected")
-    console.shown = b""
-    console.until(b"login: ")
-    console.shown = b""
+    console.past(b"reconnected")
+    console.past(b"login: ")
     console.type(b"stop\r")
     console.until(b"meanwhile")
     assert b"login: " not in console.shown, "a console that resumes repeats nothing"
