@@ -58,6 +58,7 @@ packages: ## Like run-packages, plus the packages that the tests use.
 define pytest
 @$(BIN)/python -m guest || echo 'Tests that boot a guest cannot run.' >&2
 @$(BIN)/python -m guest.file_reader || echo 'Tests that read files from backups cannot run.' >&2
+@$(BIN)/python -m tests.npm || echo 'Tests that use JavaScript tools cannot run.' >&2
 @PYTHONDONTWRITEBYTECODE= exec $(2) $(BIN)/python -m pytest -q -rsfE -n $(JOBS) $(1) $(OPTIONS) $(ARGS)
 endef
 # Each file runs on one worker, so that its shared fixtures are set up once.
@@ -102,6 +103,7 @@ test-san: lab ## Test an LVM pool on three guest kernels with iSCSI and multipat
 define pytest_on_hosts
 @tests/install-packages --only mmdebstrap:mmdebstrap systemd-nspawn:systemd-container
 @$(BIN)/python -m guest
+@$(BIN)/python -m tests.npm
 @exec $(BIN)/python -m pytest -q -rsfE -n 3 --dist loadfile $(1) $(OPTIONS) $(or $(ARGS),tests/host)
 endef
 

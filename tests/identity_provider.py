@@ -9,7 +9,6 @@ Its login page has the field "Account", for the subject, and the button "Sign in
 
 from __future__ import annotations
 
-import fcntl
 import json
 import re
 import ssl
@@ -23,30 +22,11 @@ import httpx
 
 from bench.processes import free_port
 from bench.servers.tls import Tls
+from tests import npm
 from tests.waiting import DEADLINE
 
-PROGRAM = Path(__file__).with_name("oidc")
 CLIENT_ID = "novacron"
 CLIENT_SECRET = "a client secret: +/&%"
-
-
-def install() -> None:
-    """Install the library, unless this or another test process has done so."""
-    stamp = PROGRAM / "node_modules/.installed"
-    with (PROGRAM / "package-lock.json").open("rb") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        wanted = lock.read()
-        if not stamp.exists() or stamp.read_bytes() != wanted:
-            command = [
-                "npm",
-                "ci",
-                "--ignore-scripts",
-                "--prefer-offline",
-                "--no-audit",
-                "--no-fund",
-            ]
-            subprocess.run(command, cwd=PROGRAM, check=True)
-            stamp.write_bytes(wanted)
 
 
 class IdentityProvider:
@@ -81,7 +61,11 @@ class IdentityProvider:
     def start(self, *, claims_in_id_token: bool = False) -> None:
         """Start it with a new signing key. By default only userinfo has the names and groups."""
         self._settings["claims_in_id_token"] = claims_in_id_token
-        command = ["node", str(PROGRAM / "provider.js"), str(self._save())]
+        command = [
+            "node",
+            str(npm.installed(npm.IDENTITY_PROVIDER) / "provider.js"),
+            str(self._save()),
+        ]
         with (log := self._folder / "stderr.log").open("ab") as stderr:
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=stderr
@@ -128,7 +112,6 @@ def identity_provider(
 
     With a DNS *name* it takes port 443, which needs a network namespace of the test's own.
     """
-    install()
     provider = IdentityProvider(folder, redirect_uris, host, name)
     try:
         provider.start()

@@ -17,11 +17,11 @@ from unittest import mock
 
 from bench.lab.libvirt_host import LibvirtHost
 from guest.build import APPEND, CHECKOUT, build
+from tests import npm
 from tests.ceph import ceph_cluster
 from tests.guides import old_host, stand_ins
 from tests.guides.hosts import CONFIGURATION, RESTART, Host, Lan
 from tests.identity_provider import CLIENT_SECRET, identity_provider
-from tests.identity_provider import install as install_provider
 from tests.model.cluster.witness import build_image
 from tests.vm.backups import repositories
 
@@ -134,7 +134,7 @@ def _add_desk(first: Host) -> None:
 def host_and_servers(lan: Lan) -> None:
     """A node beside Ceph and an identity provider."""
     _download(lan)
-    install_provider()  # npm reaches no registry from the LAN.
+    npm.installed(npm.IDENTITY_PROVIDER)  # npm reaches no registry from the LAN.
     host, server = lan.add_host("node-a"), lan.add_host("ceph-1")
     with server.namespace.entered():
         ceph = lan.lab.enter(ceph_cluster(server.address))

@@ -21,7 +21,7 @@ from bench.browser import launch_chromium
 from bench.lab.netns import Namespace
 from guest.build import build
 from novacron.placement.moves import AUTOMATIC
-from tests import identity_provider
+from tests import identity_provider, npm
 from tests.host import balancing, guests
 from tests.host.download import Download
 from tests.host.growth import guest_size
@@ -517,7 +517,7 @@ def test_a_person_logs_in_through_the_provider_creates_a_vm_and_opens_its_consol
             return options.is_success and bool(options.json()["provider"])
         return False
 
-    identity_provider.install()  # The client cannot reach npm's registry.
+    npm.installed(npm.IDENTITY_PROVIDER)  # The client cannot reach npm's registry.
     client.configure("link set lo up")
     with (
         client.entered(),

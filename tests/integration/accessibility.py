@@ -7,7 +7,7 @@ from functools import cache
 from typing import Any
 
 from bench.browser import Browser
-from tests.integration import page_tools
+from tests import npm
 
 COLOUR_RULES = ["color-contrast", "link-in-text-block"]
 """Those whose result depends on the colour scheme."""
@@ -15,8 +15,7 @@ COLOUR_RULES = ["color-contrast", "link-in-text-block"]
 
 @cache
 def axe_source() -> str:
-    with page_tools.installed() as folder:
-        return (folder / "node_modules/axe-core/axe.min.js").read_text()
+    return (npm.installed(npm.PAGE_TOOLS) / "node_modules/axe-core/axe.min.js").read_text()
 
 
 def violations(browser: Browser, rules: list[str] | None = None) -> list[Any]:

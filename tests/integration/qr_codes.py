@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import base64
-import shutil
-import subprocess
-import tempfile
-from pathlib import Path
 
 from bench.browser import Browser
+from tests import npm
 
 _DECODE = """(async (png) => {
     const picture = await createImageBitmap(new Blob([Uint8Array.from(atob(png), (one) => one.charCodeAt(0))]));
@@ -22,11 +19,7 @@ _DECODE = """(async (png) => {
 def scan_screen(browser: Browser) -> str | None:
     """Return the text of the QR code that is visible in the window, as a phone would read it."""
     if not browser.evaluate("'jsQR' in window"):
-        install = ["npm", "ci", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-fund"]
-        with tempfile.TemporaryDirectory(prefix="novacron-jsqr-") as folder:
-            shutil.copytree(Path(__file__).with_name("jsqr"), folder, dirs_exist_ok=True)
-            subprocess.run(install, cwd=folder, check=True)
-            source = Path(folder, "node_modules/jsqr/dist/jsQR.js").read_text()
+        source = (npm.installed(npm.QR_READER) / "node_modules/jsqr/dist/jsQR.js").read_text()
         browser.evaluate(f"{source}\nnull")
     text: str | None = browser.evaluate(
         f"{_DECODE}({base64.b64encode(browser.screenshot()).decode()!r})"

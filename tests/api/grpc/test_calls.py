@@ -6,10 +6,8 @@ import hashlib
 import json
 import os
 import queue
-import shutil
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import httpx
@@ -24,6 +22,7 @@ from novacron.api.websocket import streams
 from novacron.http import HttpLimits
 from novacron.orchestration.frame.requests import CreateVm, EditVm
 from novacron.security import Role
+from tests import npm
 from tests.api.calling import Performed, base_url, records, serving, until
 from tests.api.grpc.client import DIRECT, PROTO, Client, connected, failure, grpc, waited
 from tests.api.nodes import Node, Pair
@@ -264,12 +263,9 @@ async def test_reflection_has_all_that_a_call_needs(node: Node, version: str) ->
 
 @pytest.mark.slow
 async def test_clients_of_two_runtimes_show_a_token_or_a_certificate(
-    node: Node, tmp_path: Path, guest: Guest
+    node: Node, guest: Guest
 ) -> None:
-    project = tmp_path / "js"
-    shutil.copytree(Path(__file__).with_name("js"), project)
-    install = ["npm", "ci", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-fund"]
-    await trio.run_process(install, cwd=project)
+    project = await trio.to_thread.run_sync(npm.installed, npm.GRPC_CLIENT)
     await create_vm_with_data(node, os.urandom(3 * MIB))
     async with serving(node.api(tls="on")):
         address = node.view.addresses["rest"].replace("127.0.0.1", "localhost")

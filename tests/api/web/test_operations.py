@@ -11,8 +11,8 @@ import pytest
 
 from novacron.api.operations.plans import NAME_PREFIX, PLANNED
 from novacron.api.web.files import PAGE
+from tests import npm
 from tests.architecture.tree import ROOT
-from tests.integration import page_tools
 
 MANUAL = runpy.run_path(str(ROOT / "tools/generate/web_page.py"))
 OPERATIONS = MANUAL["operations"]()
@@ -39,8 +39,7 @@ def operations_of(method, route):
 
 @pytest.fixture(scope="module")
 def requests():
-    with page_tools.installed() as folder:
-        found = subprocess.check_output(["node", folder / "requests.mjs", PAGE])
+    found = subprocess.check_output(["node", npm.installed(npm.PAGE_TOOLS) / "requests.mjs", PAGE])
     return [request for request in json.loads(found) if request[2] != "/session"]
 
 
