@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 
 from tests.suites import preparation
@@ -11,6 +12,9 @@ from tests.suites.table import LONG, Table
 # The soak injects three times as many faults, and fuzzes five times as many inputs.
 SANITIZERS = *MAKE, "-C", "native/tests", "sanitize", "thread", "FAULTS=500"
 FUZZERS = *MAKE, "-C", "native/fuzz", "RUNS=100000"
+# Nodes, etcd and guests use the CPU for as long as a test lasts. With more workers than CPUs each
+# test lasts longer, and the whole set with it.
+JOBS = f"JOBS={len(os.sched_getaffinity(0))}"
 
 
 def plan(stages: Stages) -> None:
@@ -24,11 +28,10 @@ def plan(stages: Stages) -> None:
     stages.run("Fuzzers", *FUZZERS)
     if stages.finish(builds):
         stages.run("Wheel of the hosts", PYTHON, "-m", "tests.host.builds", "wheel", "client")
-    stages.run("Tests of the long set", *MAKE, "test", COSTS, f"SUITE={LONG}")
+    stages.run("Disks and migration on QEMU 10", *MAKE, "test-qemu10", COSTS, JOBS)
     files = " ".join(Table.read().on_hosts(LONG))
-    hosts = stages.begin("Installed hosts", *MAKE, "test-host", COSTS, f"ARGS={files}")
-    stages.run("Disks and migration on QEMU 10", *MAKE, "test-qemu10", COSTS, "JOBS=2")
-    stages.finish(hosts)
+    stages.run("Installed hosts", *MAKE, "test-host", COSTS, f"ARGS={files}")
+    stages.run("Tests of the long set", *MAKE, "test", COSTS, JOBS, f"SUITE={LONG}")
 
 
 if __name__ == "__main__":
