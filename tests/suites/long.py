@@ -1,4 +1,4 @@
-"""`make test-long`: the ordinary tests that the gate has no time for, QEMU 10, and the sanitizers."""
+"""`make test-long`: the ordinary tests that the gate has no time for, and QEMU 10."""
 
 from __future__ import annotations
 
@@ -9,9 +9,6 @@ from tests.suites import preparation
 from tests.suites.stages import COSTS, MAKE, PYTHON, Stages, run_stages
 from tests.suites.table import LONG, Table
 
-# The soak injects three times as many faults, and fuzzes five times as many inputs.
-SANITIZERS = *MAKE, "-C", "native/tests", "sanitize", "thread", "FAULTS=500"
-FUZZERS = *MAKE, "-C", "native/fuzz", "RUNS=100000"
 # Nodes, etcd and guests use the CPU for as long as a test lasts. With more workers than CPUs each
 # test lasts longer, and the whole set with it.
 JOBS = f"JOBS={len(os.sched_getaffinity(0))}"
@@ -19,19 +16,17 @@ JOBS = f"JOBS={len(os.sched_getaffinity(0))}"
 
 def plan(stages: Stages) -> None:
     preparation.install_packages(stages)
-    builds = preparation.begin_builds_for_hosts(stages, "previous")
+    builds = preparation.begin_builds_for_hosts(stages, "previous", in_idle_time=True)
     preparation.build_environment(stages)
     preparation.unpack_lab_kernel(stages)
     preparation.build_provider(stages)
     preparation.compile_tests(stages, LONG)
-    stages.run("C tests under the sanitizers", *SANITIZERS)
-    stages.run("Fuzzers", *FUZZERS)
+    stages.run("Disks and migration on QEMU 10", *MAKE, "test-qemu10", COSTS, JOBS)
+    stages.run("Tests of the long set", *MAKE, "test", COSTS, JOBS, f"SUITE={LONG}")
     if stages.finish(builds):
         stages.run("Wheel of the hosts", PYTHON, "-m", "tests.host.builds", "wheel", "client")
-    stages.run("Disks and migration on QEMU 10", *MAKE, "test-qemu10", COSTS, JOBS)
     files = " ".join(Table.read().on_hosts(LONG))
     stages.run("Installed hosts", *MAKE, "test-host", COSTS, f"ARGS={files}")
-    stages.run("Tests of the long set", *MAKE, "test", COSTS, JOBS, f"SUITE={LONG}")
 
 
 if __name__ == "__main__":

@@ -11,19 +11,21 @@ PACKAGES = (
     *("mmdebstrap:mmdebstrap", "systemd-nspawn:systemd-container", "mkfs.xfs:xfsprogs"),
     *("dh:debhelper", "/usr/bin/g++:build-essential"),
 )
+# Linux shares the CPU between sessions first, and each stage has its own.
+NICE = "sh", "-c", 'echo 19 >/proc/self/autogroup; exec nice -n 19 "$@"', "sh"
 
 
 def install_packages(stages: Stages) -> None:
     stages.prepare("Debian packages", "tests/install-packages", *PACKAGES)
 
 
-def begin_builds_for_hosts(stages: Stages, *more: str) -> Stage:
+def begin_builds_for_hosts(stages: Stages, *more: str, in_idle_time: bool = False) -> Stage:
     """Call it before `build_environment`, which writes among the sources that these copy.
 
     If a build fails, the tests of the hosts meet the same failure and report it.
     """
     build = sys.executable, "-m", "tests.host.builds", "package", "root", *more
-    return stages.begin("Package and root of the hosts", *build)
+    return stages.begin("Package and root of the hosts", *(NICE if in_idle_time else ()), *build)
 
 
 def build_environment(stages: Stages) -> None:
