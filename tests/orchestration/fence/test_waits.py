@@ -17,7 +17,7 @@ from novacron.cluster.state.store import Put
 from novacron.orchestration.availability.failover.lost_leases import judge_lease, wait_for_silence
 from novacron.orchestration.availability.failover.stranded import StrandedVms
 from novacron.orchestration.fence.keys import OWNER_PREFIX, TAKEN_PREFIX
-from novacron.orchestration.host.failover_waits import WAITS
+from novacron.orchestration.host.failover_waits import WAITS, Wait
 from novacron.pacing import clock
 from novacron.vm.errors import VmConflictError
 from tests.orchestration.fence.simulation import Line, Memory, World
@@ -243,8 +243,8 @@ def test_waits_that_no_time_ends_show_none():
         for node in dead:
             node.kill(host=True)
         await trio.sleep(20)
-        assert shown_wait(asked.failover, dead[0]) == ("silent_nodes", None, "")
-        assert shown_wait(asked.failover, dead[0], is_owner=False) == ("task", None, "")
+        assert shown_wait(asked.failover, dead[0]) == Wait("silent_nodes")
+        assert shown_wait(asked.failover, dead[0], is_owner=False) == Wait("task")
         assert (await judge_as_off(world, dead[0])).has_frozen
         for node in dead:
             nursery.start_soon(node.boot)
