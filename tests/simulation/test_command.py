@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.sampling import EVERY
 from tests.simulation import campaign
 
 ROOT = Path(__file__).parents[2]
@@ -25,13 +26,17 @@ def simulate(*options, allocator="pymalloc"):
 
 @pytest.mark.slow
 def test_a_seed_gives_the_same_trace_in_another_process_with_another_heap():
+    faults = 4 if EVERY else 2
+
     def run(allocator):
-        done = simulate("--seed=1", "--faults=4", "--nodes=3", "--json", allocator=allocator)
+        done = simulate(
+            "--seed=1", f"--faults={faults}", "--nodes=3", "--json", allocator=allocator
+        )
         assert done.returncode == 0, done.stderr
         return json.loads(done.stdout)
 
     first, again = run("pymalloc"), run("malloc")
-    assert (first["faults"], first["violations"]) == (4, 0)
+    assert (first["faults"], first["violations"]) == (faults, 0)
     assert first["cpu_seconds"] > 0
     assert {"automatic_migrations", "growths", "ejections"} <= first.keys()
     assert first["trace_digest"] == again["trace_digest"]

@@ -11,14 +11,13 @@ from novacron.orchestration.nodes.vm_catalog.service import VmCatalog
 from tests.orchestration.qemu_host import create
 from tests.simulation.calls import call, run_task
 from tests.simulation.test_findings import only_ceph
-from tests.simulation.test_pool_records import delay_records, unprotected_vm
+from tests.simulation.test_pool_records import cut_power, delay_records, unprotected_vm
 from tests.simulation.world import simulate
 
 
 async def recovered(world, id):
     lost, heir, _ = world.hosts
-    lost.power_off()
-    await trio.sleep(60)
+    await cut_power(lost, heir)
     await run_task(heir, "vm.recover", name=id, node_is_off=True)
     return await call(heir, "vm.read", vm=id)
 

@@ -21,6 +21,7 @@ from tests.sampling import share
 from tests.simulation import facts
 from tests.simulation.calls import call, list_vms
 from tests.simulation.qemu.test_in_cluster import check_writes_go_on, migrate, protected_vm
+from tests.simulation.waits import wait_for, wait_until_it_runs, wait_until_protected
 from tests.simulation.world import simulate
 
 pytestmark = pytest.mark.slow
@@ -28,6 +29,8 @@ pytestmark = pytest.mark.slow
 POINTS = 24
 """How many of the hand-over's steps are struck, at even distances."""
 FAULT_SECONDS = {"power_off": 130, "kill_node": 1, "freeze_node": 40, "isolate": 40}
+OUTLASTING_SECONDS = 25
+"""Longer than the leases of a node and of NFS, and than either end waits for a silent peer."""
 CASES = [
     *itertools.product(("shared", "replica"), FAULT_SECONDS, ("source", "destination", "both"))
 ]
@@ -52,7 +55,7 @@ async def pause_in_migration(world, kind):
     storage = {"pool": next(iter(world.storage.servers))}
     options = storage if kind == "shared" else {"replicate_seconds": 5}
     vm = await source.boot.call(partial(create, parts, "db", on_node_loss="restart", **options))
-    await trio.sleep(20)
+    await wait_until_protected(source, vm.id, 20)
     assert not facts.shown_on(source, vm.id)["exposed"]
     [qemu] = source.qemu.qemus()
     world.trace.listeners.append(
@@ -94,22 +97,41 @@ async def strike_handover(world, kind, fault, victims, steps):
     world.trace.listeners.append(
         lambda _: len(facts.guest_hosts(world, vm.id)) > 1 and world.fail(AssertionError("two run"))
     )
-    await trio.sleep(1 + FAULT_SECONDS[fault])
-    assert strike.has_struck
     # Without the copied disks of the destination, or without a quorum, nothing can run it.
-    if fault == "power_off" and (
+    can_run = fault == "power_off" and (
         victims == "source" or (victims, kind) == ("destination", "shared")
-    ):
-        assert facts.guest_hosts(world, vm.id), "the VM does not run without the lost host"
+    )
+
+    def runs_if_it_can():
+        return not can_run or facts.guest_hosts(world, vm.id)
+
+    least = min(FAULT_SECONDS[fault], OUTLASTING_SECONDS)
+    await trio.sleep(1 + least)
+    await wait_for(runs_if_it_can, FAULT_SECONDS[fault] - least, steady=0)
+    assert strike.has_struck
+    assert runs_if_it_can(), "the VM does not run without the lost host"
     await heal(world)
-    await trio.sleep(100 if victims == "both" else 40)
+    await wait_for(lambda: not leftover(world, vm), 100 if victims == "both" else 40)
     [host] = facts.guest_hosts(world, vm.id)
     await check_writes_go_on(world, vm, host)
-    assert world.voters.entries(OWNER_PREFIX) == {OWNER_PREFIX + vm.id: host.id.encode()}
+    assert not (left := leftover(world, vm)), left
+
+
+def leftover(world, vm):
+    """Say what the hand-over has left beside one running VM, with its record and its owner key."""
+    qemus = facts.qemus_of(world, vm.id)
+    if len(qemus) != 1 or not facts.guest_hosts(world, vm.id):
+        return f"the QEMUs {qemus}"
+    [(host, _)] = qemus
+    if (owners := world.voters.entries(OWNER_PREFIX)) != {OWNER_PREFIX + vm.id: host.id.encode()}:
+        return f"the owners {owners}"
     for one in world.hosts:
         parts, ids = one.boot.parts, {vm.id} if one is host else set()
-        assert (parts.inventory.vms.keys(), parts.fence.marked) == (ids, ids), one.name
-        assert not parts.tasks.unfinished(), one.name
+        if (found := (parts.inventory.vms.keys(), parts.fence.marked)) != (ids, ids):
+            return f"the records and marks {found} on {one.name}"
+        if tasks := parts.tasks.unfinished():
+            return f"the tasks {tasks} on {one.name}"
+    return ""
 
 
 @cache
@@ -152,7 +174,8 @@ def test_voters_that_stall_in_a_hand_over_do_not_restart_the_guest(seconds):
         vm, source, destination = await pause_in_migration(world, "shared")
         ends = [*source.qemu.qemus(), *destination.qemu.qemus()]
         world.voters.stall(seconds)
-        await trio.sleep(seconds + 60)
+        await trio.sleep(seconds)
+        await wait_for(lambda: not leftover(world, vm), 60)
         [host] = facts.guest_hosts(world, vm.id)
         assert host.qemu.qemus()[0] in ends, "the guest has lost its memory"
         await check_writes_go_on(world, vm, host)
@@ -178,7 +201,7 @@ def test_the_guest_does_not_wait_for_a_destination_that_is_in_doubt(applies):
 
         handovers._commit = unanswered
         source.boot.parts.tasks._running += 100  # As if long tasks had taken every slot.
-        await trio.sleep(DOUBT_SECONDS / 4)
+        await wait_until_it_runs(world, vm.id, DOUBT_SECONDS / 4, on=winner)
         assert winner.qemu.qemus() == [qemu]
         await check_writes_go_on(world, vm, winner)
 
@@ -193,7 +216,7 @@ def test_a_source_that_watches_the_owners_can_take_its_former_vm_over():
         await migrate(source, destination, vm)
         third.boot.parts.hosted.is_busy = lambda id: True
         destination.power_off()
-        await trio.sleep(150)
+        await wait_until_it_runs(world, vm.id, 150, on=source)
         await check_writes_go_on(world, vm, source)
 
     simulate(scenario, seed=1)
@@ -227,7 +250,7 @@ def test_a_vm_that_waits_for_a_lost_destination_says_so_and_resumes_when_that_re
         assert shown["exposed"] == f"a migration has handed the VM over to {destination.name}"
 
         await heal(world)
-        await trio.sleep(40)
+        await wait_for(lambda: not leftover(world, vm), 40)
         await check_writes_go_on(world, vm, source)
         assert "failover_wait" not in facts.shown_on(source, vm.id)
 
@@ -238,7 +261,9 @@ def test_a_task_that_waits_behind_the_settlement_does_not_hide_it_from_the_list(
     async def scenario(world):
         vm, source, destination = await pause_in_migration(world, "replica")
         isolate_at_commit(world, vm, destination)
-        await trio.sleep(200)
+        await wait_for(
+            lambda: "failover_wait" in facts.shown_on(source, vm.id), 200, steady=OUTLASTING_SECONDS
+        )
         await call(source, "vm.stop", vm=vm.id)
         [shown] = await list_vms(source)
         assert shown["failover_wait"]["kind"] == "task"

@@ -8,13 +8,13 @@ import trio
 from novacron.vm.qemu import launcher
 from tests.simulation import facts
 from tests.simulation.calls import call, run_task
-from tests.simulation.qemu.test_in_cluster import check_writes_go_on, protected_vm
+from tests.simulation.qemu.test_in_cluster import check_writes_go_on, newly_protected_vm
 from tests.simulation.test_findings import only_ceph
 from tests.simulation.world import simulate
 
 
 async def stopped_vm(world, host):
-    vm = await protected_vm(world, host)
+    vm = await newly_protected_vm(world, host)
     await run_task(host, "vm.stop", vm=vm.id, force=True)
     await trio.sleep(5)
     return vm

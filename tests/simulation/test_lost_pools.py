@@ -8,8 +8,9 @@ import trio
 from novacron.units import MIB
 from tests.simulation import facts
 from tests.simulation.calls import call, list_vms, run_task
-from tests.simulation.qemu.test_in_cluster import check_writes_go_on, protected_vm
+from tests.simulation.qemu.test_in_cluster import check_writes_go_on, newly_protected_vm
 from tests.simulation.test_findings import is_in
+from tests.simulation.waits import outlast_start, wait_for, wait_until_it_runs
 from tests.simulation.world import simulate
 
 
@@ -18,8 +19,8 @@ def only_nfs(world):
 
 
 async def settled_vm(world):
-    vm = await protected_vm(world, world.hosts[0])
-    await trio.sleep(10)  # A node that has just started waits longer for proof.
+    vm = await newly_protected_vm(world, world.hosts[0])
+    await outlast_start()
     return vm
 
 
@@ -43,7 +44,7 @@ def test_a_guest_goes_on_at_the_source_if_the_pool_of_its_destination_hangs():
         assert strike.has_struck
         assert qemu.runs_guest
         world.storage.heal("nfs", destination.name)
-        await trio.sleep(30)
+        await wait_until_it_runs(world, vm.id, 30, on=source)
         await check_writes_go_on(world, vm, source)
 
     simulate(scenario, seed=1, prepare=only_nfs)
@@ -60,12 +61,16 @@ def test_a_vm_does_not_wait_for_the_timeouts_of_a_qemu_whose_pool_hangs(operatio
         victim = destination if operation == "arrival" else source
         strike = hang_in(world, function, victim)
         await call(source, "vm.migrate", vm=vm.id, to=destination.name)
-        await trio.sleep(80)
+        await wait_for(
+            lambda: strike.has_struck and facts.guest_hosts(world, vm.id) not in ([], [victim]),
+            80,
+            steady=10,
+        )
         assert strike.has_struck
         [host] = facts.guest_hosts(world, vm.id)
         assert host is not victim
         world.storage.heal("nfs", victim.name)
-        await trio.sleep(30)
+        await wait_until_it_runs(world, vm.id, 30, on=host)
         await check_writes_go_on(world, vm, host)
 
     simulate(scenario, seed=1, prepare=only_nfs)
@@ -79,7 +84,7 @@ def test_a_guest_goes_on_if_its_pool_returns_right_after_the_rollback_has_given_
         task = (await call(source, "vm.migrate", vm=vm.id, to=destination.name))["task"]
         await source.boot.call(source.boot.parts.tasks.wait_ended, task["id"])
         world.storage.heal("nfs", source.name)
-        await trio.sleep(40)
+        await wait_until_it_runs(world, vm.id, 40)
         [host] = facts.guest_hosts(world, vm.id)
         await check_writes_go_on(world, vm, host)
 
@@ -124,7 +129,7 @@ def test_a_guest_that_cannot_leave_goes_on_when_its_pool_returns_after_minutes(e
                 await call(host, "node.cordon")
         await trio.sleep(420)
         world.storage.heal("nfs", victim.name)
-        await trio.sleep(30)
+        await wait_until_it_runs(world, vm.id, 30, on=victim)
         await check_writes_go_on(world, vm, victim)
 
     simulate(scenario, seed=1, prepare=only_nfs)

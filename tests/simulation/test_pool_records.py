@@ -12,6 +12,7 @@ from novacron.vm.storage.directory.driver import DirectoryDriver
 from tests.orchestration.qemu_host import MIB, create
 from tests.simulation.calls import TaskFailedError, call, run_task
 from tests.simulation.test_findings import only_ceph
+from tests.simulation.waits import wait_for
 from tests.simulation.world import simulate
 
 SNAPSHOT = "vm.snapshot", {"name": "s", "memory": False}
@@ -34,11 +35,16 @@ def delay_records(monkeypatch, seconds):
     monkeypatch.setattr(DirectoryDriver, "write_record", write_late)
 
 
+async def cut_power(lost, heir):
+    """Return once *heir* has given up its session."""
+    lost.power_off()
+    await wait_for(lambda: heir.boot.network.session(lost.id) is None, 60)
+
+
 async def lose_and_recover(world, vm):
     """Return the numbers of disks and snapshots that the VM has on its next node."""
     lost, heir, _ = world.hosts
-    lost.power_off()
-    await trio.sleep(60)
+    await cut_power(lost, heir)
     await run_task(heir, "vm.recover", name=vm.id, node_is_off=True)
     shown = await call(heir, "vm.read", vm=vm.id)
     return len(shown["disks"]) - len(vm.disks), len(shown["snapshots"])

@@ -14,6 +14,7 @@ from tests.simulation.calls import call, list_vms, run_task
 from tests.simulation.qemu.test_in_cluster import check_writes_go_on
 from tests.simulation.test_findings import is_in
 from tests.simulation.test_replica_takeover import replicated_vm
+from tests.simulation.waits import wait_for, wait_until_it_runs
 from tests.simulation.workload import LOCAL, Workload
 from tests.simulation.world import simulate
 
@@ -55,7 +56,7 @@ def test_a_vm_fails_over_if_its_host_is_lost_as_soon_as_it_is_shown_as_protected
         holder = published_holder(world, vm)
         assert holder is not None
         assert holder.name == shown["replica"]["node"]
-        await trio.sleep(40)
+        await wait_until_it_runs(world, vm.id, 40, on=holder)
         await check_writes_go_on(world, vm, holder)
 
     simulate(scenario, seed=1, nodes=5, voters=5)
@@ -126,12 +127,20 @@ def test_the_lists_say_why_a_vm_waits_for_the_node_that_has_taken_it(step, fault
             former.power_on()
             former.start_node_soon()
         world.links.heal()
-        await trio.sleep(40)
+        await wait_for(
+            lambda: facts.is_awake(former) and not facts.has_record(former, vm.id), 40, steady=10
+        )
         assert not facts.has_record(former, vm.id)
         await check_explained()
         taker.power_on()
         taker.start_node_soon()
-        await trio.sleep(30)
+        await wait_for(
+            lambda: (
+                facts.guest_hosts(world, vm.id)
+                and not (facts.shown_on(taker, vm.id) or {}).get("exposed")
+            ),
+            30,
+        )
         await check_writes_go_on(world, vm, taker)
         [listed] = await list_vms(other)
         assert (listed["node"], listed["exposed"]) == (taker.name, "")

@@ -14,6 +14,7 @@ from tests.simulation.test_replica_protection import (
     wait_protected,
 )
 from tests.simulation.test_replica_takeover import replicated_vm
+from tests.simulation.waits import wait_until_it_runs
 from tests.simulation.workload import NFS, Vm
 from tests.simulation.world import simulate
 
@@ -44,7 +45,7 @@ def test_it_fails_over_from_a_new_replica_and_the_former_one_goes(holder_is_down
 
         holder = published_holder(world, vm)
         host.power_off()
-        await trio.sleep(40)
+        await wait_until_it_runs(world, vm.id, 40, on=holder)
         await check_writes_go_on(world, vm, holder)
         assert [one["id"] for one in await list_vms(holder)] == [vm.id]
 
@@ -62,7 +63,7 @@ def test_it_fails_over_in_a_shared_pool():
         await wait_protected(host, vm)
 
         host.power_off()
-        await trio.sleep(60)
+        await wait_until_it_runs(world, vm.id, 60, away_from=host)
         [taker] = hosts_running(world)
         await check_writes_go_on(world, vm, taker)
         assert [one["id"] for one in await list_vms(taker)] == [vm.id]

@@ -10,6 +10,7 @@ from importlib import import_module
 import trio
 
 from novacron import orchestration, placement, vm
+from novacron.api.operations.operation import REQUEST_MODULES
 from novacron.orchestration.checks.doctor import versions
 from novacron.pacing import clock
 from tests.simulation import equipment, machines, seal
@@ -52,6 +53,8 @@ def simulate(scenario, *, seed, nodes=3, voters=3, prepare=None, boot=True):
 def _load_product():
     """Do once what each child would otherwise repeat."""
     default_configuration()
+    for name in REQUEST_MODULES:
+        import_module(name)
     for package in (orchestration, placement, vm):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             import_module(module.name)

@@ -17,7 +17,7 @@ from tests.suites.table import HOSTS, ROOT, Table
 PARTS = "lab", "models", "trials", "matrix", "soak", "benches"
 _, MODELS, _, MATRIX, SOAK, _ = PARTS
 
-_CAN_RUN_LARGER = re.compile(r'tests\.sampling|import sampling|"KILLS"')
+_CAN_RUN_LARGER = re.compile(r'tests\.sampling|import sampling|simulation\.waits|"KILLS"')
 _IN_KERNEL = "tests/lab/guest/"
 _OWN_TARGETS = {
     "tests/lab/nfs/story.py": ["test-nfs"],

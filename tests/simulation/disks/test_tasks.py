@@ -25,6 +25,12 @@ from novacron.vm.storage.volumes import directory_of
 from tests.orchestration.qemu_host import create, do
 from tests.simulation.disks import copies
 from tests.simulation.disks.storage import LEASE_SECONDS
+from tests.simulation.waits import (
+    outlast_start,
+    wait_for,
+    wait_until_protected,
+    wait_until_taken_over,
+)
 from tests.simulation.world import simulate
 
 
@@ -49,12 +55,12 @@ class Subject:
     async def create(self, pool, **options):
         options |= {"pool": pool, "disk_bytes": MIB, "start": True}
         self.id = (await self.host.boot.call(partial(create, self.parts, "db", **options))).id
-        await trio.sleep(30)
+        await wait_until_protected(self.host, self.id, 30)
         return self
 
     async def do(self, method, request, **fields):
         result = await self.host.boot.call(do, self.parts, method, request(vm=self.id, **fields))
-        await trio.sleep(5)
+        await wait_for(lambda: not self.parts.tasks.unfinished(), 5, steady=2.5)
         return result
 
     async def snapshot(self, name, *, memory=False):
@@ -78,12 +84,15 @@ class Subject:
     def pool(self):
         return self.record.pool
 
+    async def wait_until_taken_over(self, at_most):
+        await wait_until_taken_over(self.world, self.id, self.host, at_most)
+
     async def check_running(self):
         """Find the one host on which the guest writes, and check its disks."""
         qemus = [one for host in self.world.hosts for one in host.qemu.qemus()]
         [self.host] = [one.host for one in qemus if one.runs_guest and one.vm_id == self.id]
         before = self.confirmed
-        await trio.sleep(5)
+        await wait_for(lambda: self.confirmed > before, 5, steady=0)
         assert self.confirmed > before
         copies.check_vm(self.host, self.record)
         assert self.ledger.violations == []
@@ -123,7 +132,7 @@ def test_a_restore_returns_to_the_writes_of_its_snapshot(memory):
         vm = await Subject(world).create("nfs", on_node_loss="restart")
         at_least = vm.confirmed
         await vm.snapshot("a", memory=memory)
-        await trio.sleep(100)
+        await wait_for(lambda: vm.confirmed > at_least + 25, 100)
         before = vm.confirmed
         vm.ledger.allow_rollback(vm.id)
         await vm.do(vm.parts.snapshots.restore, RestoreSnapshot, snapshot="a")
@@ -165,7 +174,7 @@ def test_a_vm_fails_over_to_the_last_round_of_its_replica():
         await trio.sleep(35)
         before = vm.confirmed
         vm.host.power_off()
-        await trio.sleep(60)
+        await wait_for(lambda: vm.confirmed > before, 60)
         await vm.check_running()
         assert vm.confirmed > before
 
@@ -181,7 +190,7 @@ def test_a_replica_that_drops_a_confirmed_round_is_seen():
         vm = await Subject(world).create("local", on_node_loss="restart", replicate_seconds=10)
         await trio.sleep(35)
         vm.host.power_off()
-        await trio.sleep(60)
+        await wait_for(lambda: vm.ledger.violations, 60, steady=0)
         return vm.ledger.violations
 
     assert "the replica has write" in simulate(scenario, seed=3)[0]
@@ -219,13 +228,13 @@ def test_a_pool_with_a_fence_rejects_the_late_write_of_a_host_that_was_cut_off(p
         first, [qemu] = vm.host, vm.host.qemu.qemus()
         world.storage.hang(host=first.name)
         world.links.isolate(first)
-        await trio.sleep(LEASE_SECONDS + 60)
+        await vm.wait_until_taken_over(LEASE_SECONDS + 60)
         await vm.check_running()
         assert vm.host is not first
         assert qemu.disks.has_requests
         world.storage.heal()
         world.links.heal()
-        await trio.sleep(60)
+        await wait_for(lambda: not first.qemu.qemus(), 60, steady=10)
         await vm.check_running()
         assert first.qemu.qemus() == []
 
@@ -243,7 +252,7 @@ def test_a_late_write_lands_without_a_fence(prepare):
         vm = await Subject(world).create("team", on_node_loss="restart")
         world.storage.hang(host=vm.host.name)
         world.links.isolate(vm.host)
-        await trio.sleep(120)
+        await vm.wait_until_taken_over(120)
         await vm.check_running()
         world.storage.heal()
         return vm.ledger.violations
@@ -256,14 +265,15 @@ def test_a_pool_without_a_fence_gets_a_copy_after_a_surrender_which_a_late_write
         vm = await Subject(world).create("team", on_node_loss="restart")
         first, [qemu] = vm.host, vm.host.qemu.qemus()
         [file] = [node.file for node in qemu.disks.nodes.values()]
+        await outlast_start()
         world.storage.hang(host=first.name)
-        await trio.sleep(180)
+        await vm.wait_until_taken_over(180)
         await vm.check_running()
         assert vm.host is not first
         assert qemu.disks.has_requests
         assert posix.stat(file.path).st_ino != file.inode
         world.storage.heal()
-        await trio.sleep(30)
+        await wait_for(lambda: not first.qemu.qemus(), 30, steady=10)
         await vm.check_running()
 
     simulate(scenario, seed=9, prepare=use_nfs_3)
@@ -274,13 +284,14 @@ def test_a_guest_continues_after_its_pool_has_hung_or_been_full(fault, remedy):
     async def scenario(world):
         vm = await Subject(world).create("nfs", on_node_loss="restart")
         await vm.snapshot("a")
+        await outlast_start()
         getattr(world.storage, fault)("nfs")
         await trio.sleep(60)
         before = vm.confirmed
         await trio.sleep(30)
         assert vm.confirmed == before
         getattr(world.storage, remedy)()
-        await trio.sleep(60)
+        await wait_for(lambda: vm.confirmed > before, 60, steady=10)
         await vm.check_running()
 
     simulate(scenario, seed=7)

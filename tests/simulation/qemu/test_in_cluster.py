@@ -12,16 +12,36 @@ from novacron.orchestration.frame.requests import OfVm, StopVm
 from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.qemu_host import create, do
 from tests.simulation.qemu.watchdog_device import WatchdogDevice
+from tests.simulation.waits import (
+    wait_for,
+    wait_until_it_runs,
+    wait_until_protected,
+    wait_until_taken_over,
+)
 from tests.simulation.world import simulate
 from tests.waiting import until
 
+SETTLING_SECONDS = 30
 
-async def protected_vm(world, host):
-    """Create a VM with fail-over in a shared pool, and wait until every node knows it."""
+
+async def _create_db(world, host):
     pool = next(iter(world.storage.servers))
     options = {"pool": pool, "on_node_loss": "restart", "start": True}
-    vm = await host.boot.call(partial(create, host.boot.parts, "db", **options))
-    await trio.sleep(30)
+    return await host.boot.call(partial(create, host.boot.parts, "db", **options))
+
+
+async def newly_protected_vm(world, host):
+    """Create a VM with fail-over in a shared pool, and wait until it is shown as protected."""
+    vm = await _create_db(world, host)
+    await wait_until_protected(host, vm.id, SETTLING_SECONDS)
+    assert hosts_running(world) == [host]
+    return vm
+
+
+async def protected_vm(world, host):
+    """The same, once the slowest poll of every node has seen it."""
+    vm = await _create_db(world, host)
+    await trio.sleep(SETTLING_SECONDS)
     assert hosts_running(world) == [host]
     return vm
 
@@ -36,6 +56,7 @@ async def check_writes_go_on(world, vm, host):
     confirmed = world.storage.ledger.confirmed(vm.id)
     await trio.sleep(10)
     assert world.storage.ledger.confirmed(vm.id) > confirmed
+    assert hosts_running(world) == [host]
     assert not world.storage.ledger.violations
     assert not [event for event in world.trace.events if event.kind == "exception"]
 
@@ -49,7 +70,7 @@ async def migrate(source, destination, vm):
 def test_a_vm_outlives_its_node_and_is_adopted_stopped_and_started():
     async def scenario(world):
         host = world.hosts[0]
-        vm = await protected_vm(world, host)
+        vm = await newly_protected_vm(world, host)
         (qemu,) = host.qemu.qemus()
         host.kill_node()
         boot = await host.start_node()
@@ -67,9 +88,9 @@ def test_a_vm_outlives_its_node_and_is_adopted_stopped_and_started():
 def test_a_vm_fails_over_and_its_former_qemu_ends(fault):
     async def scenario(world):
         host = world.hosts[0]
-        vm = await protected_vm(world, host)
+        vm = await newly_protected_vm(world, host)
         getattr(host, fault)()
-        await trio.sleep(120)
+        await wait_until_it_runs(world, vm.id, 120, away_from=host)
         (taker,) = hosts_running(world)
         assert taker is not host
         await check_writes_go_on(world, vm, taker)
@@ -80,10 +101,10 @@ def test_a_vm_fails_over_and_its_former_qemu_ends(fault):
 def test_a_vm_restarts_after_a_crash_of_the_launcher():
     async def scenario(world):
         host = world.hosts[0]
-        vm = await protected_vm(world, host)
+        vm = await newly_protected_vm(world, host)
         (qemu,) = host.qemu.qemus()
         host.qemu.launcher.crash()
-        await trio.sleep(30)
+        await wait_for(lambda: qemu.exit_status and hosts_running(world), 30)
         assert qemu.exit_status == "signal 9"
         await check_writes_go_on(world, vm, host)
 
@@ -93,18 +114,18 @@ def test_a_vm_restarts_after_a_crash_of_the_launcher():
 def test_a_frozen_host_runs_no_guest_and_its_qemu_is_frozen_at_the_thaw():
     async def scenario(world):
         host = world.hosts[0]
-        vm = await protected_vm(world, host)
+        vm = await newly_protected_vm(world, host)
         (qemu,) = host.qemu.qemus()
         host.freeze()
         confirmed = world.storage.ledger.confirmed(vm.id)
         await trio.sleep(10)
         assert world.storage.ledger.confirmed(vm.id) == confirmed
-        await trio.sleep(110)
+        await wait_until_taken_over(world, vm.id, host, 110)
         (taker,) = hosts_running(world)
         host.thaw()
         await trio.sleep(0.001)
         assert qemu.is_stopped
-        await trio.sleep(30)
+        await wait_until_it_runs(world, vm.id, 30, on=taker)
         await check_writes_go_on(world, vm, taker)
 
     simulate(scenario, seed=5)
@@ -113,7 +134,7 @@ def test_a_frozen_host_runs_no_guest_and_its_qemu_is_frozen_at_the_thaw():
 def test_a_guarded_qemu_is_killed_only_once_its_write_has_ended():
     async def scenario(world):
         host = world.hosts[0]
-        vm = await protected_vm(world, host)
+        vm = await newly_protected_vm(world, host)
         (qemu,) = host.qemu.qemus()
         world.storage.hang(host=host.name)
         await until(lambda: qemu.has_requests, every=0.1)
@@ -138,7 +159,7 @@ def test_on_nfs_3_only_the_hosts_watchdog_keeps_a_queued_write_from_the_next_own
 
     async def scenario(world):
         host = world.hosts[0]
-        await protected_vm(world, host)
+        await newly_protected_vm(world, host)
         assert all(one.is_on for one in world.hosts)
         world.links.isolate(host)
         world.storage.hang(host=host.name)
@@ -155,7 +176,7 @@ def test_on_nfs_3_only_the_hosts_watchdog_keeps_a_queued_write_from_the_next_own
 def test_a_vm_migrates_live_and_back():
     async def scenario(world):
         one, two, _ = world.hosts
-        vm = await protected_vm(world, one)
+        vm = await newly_protected_vm(world, one)
         for source, destination in ((one, two), (two, one)):
             assert (await migrate(source, destination, vm))["downtime_seconds"] > 0
             await trio.sleep(5)
