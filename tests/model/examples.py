@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import patch
 
 from hypothesis import HealthCheck, Phase, Verbosity, seed, settings
 from hypothesis import strategies as st
+from hypothesis.internal.conjecture import providers
 from hypothesis.stateful import RuleBasedStateMachine, run_state_machine_as_test
 
 RULES_PER_EXAMPLE = 60
@@ -57,7 +59,9 @@ def run_example(kind: type[StepMachine], steps: Any, example_seed: int, last_ste
         suppress_health_check=list(HealthCheck),
     )
     try:
-        run_state_machine_as_test(machine, settings=chosen)
+        # As in tests/conftest.py: Hypothesis would parse every imported module for constants.
+        with patch.object(providers, "is_local_module_file", lambda path: False):
+            run_state_machine_as_test(machine, settings=chosen)
     except Ended as ended:
         if ended.__cause__ is not None:
             raise ended.__cause__ from None

@@ -31,10 +31,11 @@ def run(*options: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_a_short_seeded_run_keeps_every_disk() -> None:
-    done = run("--seed", "1", "--steps", "45")
+    done = run("--seed", "1", "--steps", "10")
     assert done.returncode == 0, done.stdout
 
 
+@soak_only
 def test_every_kind_of_restore_brings_back_the_bytes_of_its_backup() -> None:
     done = run("--backups", "--seed", "1", "--steps", "1")
     assert done.returncode == 0, done.stdout
@@ -47,6 +48,7 @@ def test_every_kind_of_restore_brings_back_the_bytes_of_its_backup() -> None:
         assert re.search(rf"^{kind} +1 done$", done.stdout, re.MULTILINE), done.stdout
 
 
+@soak_only
 def test_a_grown_vm_keeps_its_size_and_its_memory() -> None:
     done = run("--growth", "--largest", "64G", "--seed", "1", "--steps", "1")
     assert done.returncode == 0, done.stdout

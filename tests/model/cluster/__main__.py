@@ -23,7 +23,7 @@ from novacron.pacing import cluster_size
 from tests.model.cluster.link_steps import WEIGHTS, LossSteps, TwoNetworkSteps
 from tests.model.cluster.machine import FaultMachine
 from tests.model.cluster.plants import PLANTS
-from tests.model.cluster.steps import HOSTS, Steps
+from tests.model.cluster.steps import HOSTS, BriefSteps
 from tests.model.cluster.whole_steps import TASK_STEPS
 from tests.model.cluster.wiring import TwoNetworkSite, WiredSite
 from tests.model.examples import run_example
@@ -56,7 +56,7 @@ def run(
     """Without *whole*, the cluster has only the VMs in the shared pool, and the steps of steps.py."""
     print(f"seed {first_seed}, on the path of a {size} cluster, {networks=}", flush=True)
     (kind, steps_type), is_large = (
-        BY_NETWORKS[networks] if whole else (Site, Steps),
+        BY_NETWORKS[networks] if whole else (Site, BriefSteps),
         size == "large",
     )
     with (

@@ -43,6 +43,7 @@ def _leader(host: Host) -> str | None:
 
 class Steps:
     weights = WEIGHTS
+    outages: tuple[Fault, ...] = OUTAGES
     protected: tuple[str, ...] = PROTECTED
 
     def __init__(self, site: Site, only: Collection[str] = ()) -> None:
@@ -70,7 +71,7 @@ class Steps:
         site.until_voting(VOTERS)
         self._create_vms()
         site.until_whole()
-        for host in site.hosts:
+        for host in site.hosts if faults.restored in self.outages else ():
             with faults.clean_stop(site, [host]):
                 host.back_up()
         self._check_recovered()
@@ -101,7 +102,7 @@ class Steps:
 
     def lose_host(self, random: Random) -> None:
         """Its protected VMs must run elsewhere."""
-        fault, victim = random.choice(OUTAGES), self._victim(random)
+        fault, victim = random.choice(self.outages), self._victim(random)
         moving = self._protected_on(victim)
         self._announce(fault.__name__, [victim], "until its VMs run elsewhere")
         trio.run(victim.next_heartbeat, self._voters()[0])
@@ -114,7 +115,7 @@ class Steps:
 
     def flap(self, random: Random) -> None:
         """The fault ends early, or just as the others take over. With several victims quorum may be lost."""
-        fault = random.choice(OUTAGES)
+        fault = random.choice(self.outages)
         count = random.choice((1, 1, 2, 3)) if fault in faults.FAULTS else 1
         victims = list({self._victim(random), *random.sample(self.site.hosts, count - 1)})
         fault = self._brief(fault, victims)
@@ -281,3 +282,9 @@ class Steps:
         site.until(lambda: all(map(agrees, site.hosts)), "all nodes to list the same", every=1.0)
         shared = (*PROTECTED, UNPROTECTED)
         site.until(lambda: all(map(site.has_image_lock, shared)), "the image locks")
+
+
+class BriefSteps(Steps):
+    """For a short run. No host is restored, so none is stopped for a backup at the start."""
+
+    outages = faults.FAULTS

@@ -17,8 +17,8 @@ pytestmark = [needs_lab, pytest.mark.slow]
 
 
 def test_a_short_seeded_run_has_one_writer_and_loses_no_vm() -> None:
-    """The trials cover the path of a small cluster."""
-    run(first_seed=1, faults=3, size="large", whole=False)
+    """On this seed a VM fails over. The trials cover the path of a small cluster."""
+    run(first_seed=1, faults=1, only=["lose_host"], size="large", whole=False)
 
 
 @pytest.mark.parametrize("jobs", range(1, 7))

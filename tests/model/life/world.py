@@ -30,7 +30,7 @@ from tests.model.mounts import mount_tmpfs
 from tests.model.nodes import ApiError, Node, wait_for
 from tests.model.sites.world import SiteHost
 from tests.model.vault import Vault
-from tests.trials.site import Site, boot
+from tests.trials.site import NAMES, Site, boot
 from tests.vm.backups.repositories import PASSWORD, quick_repository
 from tests.waiting import DEADLINE
 
@@ -122,7 +122,8 @@ class Cluster(Site):
     host_type = LifeHost
     hosts: list[LifeHost]
 
-    def __init__(self, stack: ExitStack, lab: Lab, name: str, first: int) -> None:
+    def __init__(self, stack: ExitStack, lab: Lab, name: str) -> None:
+        first = NAMES.index(HOSTS[name][0])
         super().__init__(stack, len(HOSTS[name]), lab, first, **_SETTINGS)
         self.name, self.router, self.first = name, self.router, self.hosts[0]
 
@@ -203,7 +204,7 @@ class World:
         self.sites: dict[str, Cluster] = {}
         self.hosts: dict[str, LifeHost] = {}
         for name in HOSTS:
-            self.sites[name] = Cluster(stack, lab, name, len(self.hosts))
+            self.sites[name] = Cluster(stack, lab, name)
             self.hosts |= {host.name: host for host in self.sites[name].hosts}
         for host in self.hosts.values():
             host.log, host.fault = logs / f"{host.name}.log", plant

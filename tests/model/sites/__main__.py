@@ -19,11 +19,19 @@ from tests.model.sites.steps import WEIGHTS, Steps
 from tests.model.sites.world import World
 
 
-def run(seed: int, count: int, only: Collection[str] = (), *, is_full: bool = False) -> None:
+def run(
+    seed: int,
+    count: int,
+    only: Collection[str] = (),
+    *,
+    is_full: bool = False,
+    is_tiny: bool = False,
+) -> None:
+    """A tiny world has one node at each site, and only the VM in a local pool."""
     logs = Path(tempfile.mkdtemp(prefix=f"novacron-sites-{seed}-"))
     print(f"seed {seed}; after a failure, the logs stay in {logs}", flush=True)
     with ExitStack() as stack:
-        world = World(stack, seed, logs, is_full=is_full)
+        world = World(stack, seed, logs, is_full=is_full, is_tiny=is_tiny)
         steps = Steps(world, seed, only)
         try:
             steps.set_up()

@@ -74,13 +74,15 @@ class Operator:
         def has_three_voters(host: SiteHost) -> bool:
             return [row["state"] for row in host.ask("cluster")["voters"]] == ["serves"] * 3
 
-        world.until(lambda: all(map(has_three_voters, main.hosts)), "three voters", every=1.0)
+        if not world.is_tiny:
+            world.until(lambda: all(map(has_three_voters, main.hosts)), "three voters", every=1.0)
         if ceph := main.ceph:
             files = "--ceph-config", str(ceph.config), "--keyring", str(ceph.keyring)
             first.run("pool", "add", SHARED_POOL, "--rbd", ceph.pool, *files)
         token = dr.hosts[0].json("site", "add", "main", *_GRANTS)["token"]
         first.run("site", "join", "dr", token, *_GRANTS)
-        for (name, (pool, *options)), host in zip(_VMS.items(), main.hosts, strict=True):
+        vms = {LOCAL: _VMS[LOCAL]} if world.is_tiny else _VMS
+        for (name, (pool, *options)), host in zip(vms.items(), main.hosts, strict=True):
             host.run(
                 "image", "import", str(main.image), "--kind=disk", "--pool", pool, "--name", name
             )
@@ -199,7 +201,7 @@ class Operator:
             voters = {row["state"] for row in host.ask("cluster")["voters"]}
             return nodes == ["up"] * len(site.hosts) and voters == {"serves"}
 
-        return all(map(sees_all, site.hosts))
+        return len(site.hosts) == 1 or all(map(sees_all, site.hosts))
 
     def _has_replica(self, vm: History) -> bool:
         world = self._world

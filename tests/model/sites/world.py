@@ -90,9 +90,11 @@ class Cluster(Site):
     other: Cluster
     ceph: Ceph | None = None
 
-    def __init__(self, stack: ExitStack, lab: Lab, name: str, first: int, logs: Path) -> None:
+    def __init__(
+        self, stack: ExitStack, lab: Lab, name: str, count: int, first: int, logs: Path
+    ) -> None:
         settings = {"orchestration.fill_to": "0", "api.rate_limit": "1000000"}
-        super().__init__(stack, HOSTS[name], lab, first, **settings)
+        super().__init__(stack, count, lab, first, **settings)
         self.name, self.root = name, self._pool.parent
         for host in self.hosts:
             host.site, host.log = self, logs / f"{host.name}.log"
@@ -161,12 +163,15 @@ class Listener(Witness):
 
 
 class World:
-    def __init__(self, stack: ExitStack, seed: int, logs: Path, *, is_full: bool) -> None:
-        self.is_full = is_full
+    def __init__(
+        self, stack: ExitStack, seed: int, logs: Path, *, is_full: bool, is_tiny: bool
+    ) -> None:
+        self.is_full, self.is_tiny = is_full, is_tiny
+        hosts = dict.fromkeys(HOSTS, 1) if is_tiny else HOSTS
         self.tally: Counter[str] = Counter()
         lab = stack.enter_context(Lab())
-        self.main = Cluster(stack, lab, "main", 0, logs)
-        self.dr = Cluster(stack, lab, "dr", HOSTS["main"], logs)
+        self.main = Cluster(stack, lab, "main", hosts["main"], 0, logs)
+        self.dr = Cluster(stack, lab, "dr", hosts["dr"], hosts["main"], logs)
         self.main.other, self.dr.other = self.dr, self.main
         self.sites = self.main, self.dr
         if is_full:
