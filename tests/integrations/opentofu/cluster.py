@@ -1,4 +1,7 @@
-"""Three nodes on loopback, with etcd, TLS and the shared pool `team`."""
+"""One node or three on loopback, with TLS and the shared pool `team`.
+
+A single node runs no etcd and forwards no call, so a test takes a fraction of the time there.
+"""
 
 from __future__ import annotations
 
@@ -45,10 +48,10 @@ class Node(Machine):
 class Cluster:
     """Its nodes keep their ports, so that the provider's endpoints outlast a restart."""
 
-    def __init__(self, root: Path, **settings: str) -> None:
+    def __init__(self, root: Path, size: int = 3, **settings: str) -> None:
         self.root = root
         (root / POOL).mkdir()
-        shared = {
+        self._settings = {
             "vm.pools": json.dumps({POOL: str(root / POOL)}),
             "vm.shared_pools": json.dumps([POOL]),
             "vm.reserved_disk_bytes": "0",
@@ -57,19 +60,40 @@ class Cluster:
             "api.request_timeout": "120",
             **settings,
         }
-        self.nodes = [
-            Node(root, name, **shared, **{"system.name": name, "dwcp.ass.port": str(free_port())})
-            for name in NAMES
-        ]
+        self.nodes = [self._new_node(name) for name in NAMES[:size]]
         self.first = self.nodes[0]
+
+    def _new_node(self, name: str) -> Node:
+        own = {"system.name": name, "dwcp.ass.port": str(free_port())}
+        return Node(self.root, name, **self._settings, **own)
+
+    @property
+    def places(self) -> list[Node]:
+        """Three nodes to put things on, which differ if the cluster has as many."""
+        return (self.nodes * 3)[:3]
 
     def form(self) -> None:
         self.first.run("pki", "init")
         self.first.start()
-        for node in self.nodes[1:]:
+        self._admit(self.nodes[1:])
+
+    def grow(self) -> None:
+        """Let further nodes join on loopback, until there are three."""
+        new = [self._new_node(name) for name in NAMES[len(self.nodes) :]]
+        self.nodes += new
+        self._admit(new)
+
+    def _admit(self, nodes: list[Node]) -> None:
+        for node in nodes:
             node.join(self.first)
             node.start(self.first)
-        self.wait_whole()
+        if nodes:
+            self.wait_whole()
+
+    def power_off(self) -> None:
+        with ExitStack() as stack:
+            for node in self.nodes:
+                stack.callback(node.power_off)
 
     def restart(self, node: Node) -> None:
         """Start a node that was powered off, and wait until it is a voter again."""
@@ -131,12 +155,11 @@ class Cluster:
 
 
 @contextmanager
-def running_cluster(**settings: str) -> Iterator[Cluster]:
+def running_cluster(size: int = 3, **settings: str) -> Iterator[Cluster]:
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="novacron-tofu-")))
         root.chmod(0o755)  # QEMU runs as another user.
-        cluster = Cluster(root, **settings)
-        for node in cluster.nodes:
-            stack.callback(node.power_off)
+        cluster = Cluster(root, size, **settings)
+        stack.callback(cluster.power_off)
         cluster.form()
         yield cluster

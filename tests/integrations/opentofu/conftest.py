@@ -16,7 +16,7 @@ from tests.waiting import DEADLINE
 
 @pytest.fixture(scope="module")
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """The file's variable `SETTINGS` may hold further keys for its nodes."""
+    """The file's variable `SIZE` may hold the number of its nodes, and `SETTINGS` further keys."""
     assert request.node.get_closest_marker("slow"), "mark the file slow: `make test` needs no Go"
     if missing := {"etcd", "qemu-img", "qemu-system-x86_64"} & missing_programs().keys():
         unavailable(f"not installed: {', '.join(sorted(missing))}")
@@ -26,7 +26,8 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     except programs.MissingProgramError as error:
         unavailable(str(error))
     start = getattr(request.module, "RUNNING_CLUSTER", running_cluster)
-    with start(**getattr(request.module, "SETTINGS", {})) as running:
+    size, settings = getattr(request.module, "SIZE", 3), getattr(request.module, "SETTINGS", {})
+    with start(size, **settings) as running:
         yield running
 
 

@@ -1,4 +1,4 @@
-"""Three nodes in network namespaces of their own, which guest networks need. Nothing leads out."""
+"""Nodes in network namespaces of their own, which guest networks need. Nothing leads out."""
 
 from __future__ import annotations
 
@@ -34,23 +34,22 @@ class Host(Node):
 
 
 @contextmanager
-def running_hosts(**settings: str) -> Iterator[Cluster]:
-    with Lab() as lab, routed_hosts(lab, lab.namespace("router"), **settings) as cluster:
+def running_hosts(size: int = 3, **settings: str) -> Iterator[Cluster]:
+    with Lab() as lab, routed_hosts(lab, lab.namespace("router"), size, **settings) as cluster:
         yield cluster
 
 
 @contextmanager
-def routed_hosts(lab: Lab, router: Namespace, **settings: str) -> Iterator[Cluster]:
+def routed_hosts(lab: Lab, router: Namespace, size: int = 3, **settings: str) -> Iterator[Cluster]:
     """Keeps this thread in the router's namespace, where OpenTofu and the commands then run."""
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="novacron-tofu-")))
         root.chmod(0o755)  # QEMU runs as another user.
         router.sysctl({"net.ipv4.ip_forward": 1})
         stack.enter_context(router.entered())
-        cluster = Cluster(root, **settings)
+        cluster = Cluster(root, size, **settings)
         cluster.nodes = [Host(node, lab, router) for node in cluster.nodes]
         cluster.first = cluster.nodes[0]
-        for node in cluster.nodes:
-            stack.callback(node.power_off)
+        stack.callback(cluster.power_off)
         cluster.form()
         yield cluster

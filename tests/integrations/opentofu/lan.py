@@ -1,4 +1,4 @@
-"""Three nodes on a LAN of network namespaces, so that they can have guest networks."""
+"""Nodes on a LAN of network namespaces, so that they can have guest networks."""
 
 from __future__ import annotations
 
@@ -25,13 +25,19 @@ ROUTER = "192.0.2.1"
 WEB = f"http://{ROUTER}"
 LOGIN = "ada:s3cret"
 """What the web server wants for the paths below /private."""
+HALTS = bytes.fromhex("fa f4 ebfd")
+SHUTS_DOWN = bytes.fromhex(
+    "ba0206 b80001 ef"  # Enable the ACPI power button, at port 0x602.
+    "ba0006 fb f4 ed f6c401 74f8"  # After each tick of the timer, read its status at 0x600.
+    "ba0406 b80020 ef"  # Power off, at 0x604.
+    "fa f4"
+)
 
 
-def disk(label: str) -> bytes:
-    """Return a raw disk of 1 MiB whose guest halts."""
-    halt = b"\xfa\xf4\xeb\xfd"
+def disk(label: str, code: bytes = HALTS) -> bytes:
+    """Return a raw disk of 1 MiB with this code in its boot sector."""
     partitions = struct.pack("<B3xB3xII", 0x80, 0x83, 1, 2047).ljust(64, b"\0")
-    boot_sector = (halt + label.encode()).ljust(446, b"\0") + partitions + b"\x55\xaa"
+    boot_sector = (code + label.encode()).ljust(446, b"\0") + partitions + b"\x55\xaa"
     return boot_sector.ljust(2**20, b"\0")
 
 
@@ -64,8 +70,8 @@ class LanNode(Node):
 class LanCluster(Cluster):
     """The router serves `files` at `WEB`, where the catalog's debian/13 is too."""
 
-    def __init__(self, root: Path, lab: Lab, router: Namespace) -> None:
-        self.files = {"/debian.raw": disk("debian")}
+    def __init__(self, root: Path, lab: Lab, router: Namespace, size: int) -> None:
+        self.files = {"/debian.raw": disk("debian", SHUTS_DOWN)}
         checksum = hashlib.sha256(self.files["/debian.raw"]).hexdigest()
         catalog = root / "catalog.yaml"
         catalog.write_text(
@@ -78,7 +84,7 @@ class LanCluster(Cluster):
             "vm.memory_overcommit": "10",
             "vm.cpu_overcommit": "100",
         }
-        super().__init__(root, **settings)
+        super().__init__(root, size, **settings)
         self.nodes = [LanNode(lab, router, node, index) for index, node in enumerate(self.nodes)]
         self.first = self.nodes[0]
 
@@ -110,7 +116,7 @@ def _serving(files: dict[str, bytes]) -> Iterator[None]:
 
 
 @contextmanager
-def running_lan_cluster() -> Iterator[LanCluster]:
+def running_lan_cluster(size: int = 3) -> Iterator[LanCluster]:
     """Moves this thread to the router, and so the OpenTofu that it starts. Nothing leads out."""
     if reason := unavailable_reason():
         unavailable(reason)
@@ -122,9 +128,8 @@ def running_lan_cluster() -> Iterator[LanCluster]:
         router.configure("link add switch up type bridge", f"address add {ROUTER}/24 dev switch")
         stack.enter_context(router.entered())
         stack.enter_context(patch.dict(os.environ, no_proxy="*"))
-        cluster = LanCluster(root, lab, router)
+        cluster = LanCluster(root, lab, router, size)
         stack.enter_context(_serving(cluster.files))
-        for node in cluster.nodes:
-            stack.callback(node.power_off)
+        stack.callback(cluster.power_off)
         cluster.form()
         yield cluster

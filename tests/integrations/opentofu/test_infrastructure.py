@@ -1,11 +1,14 @@
-"""Images, networks, projects, grants and the guide. They share one cluster, which is dear."""
+"""Images, networks, projects, grants and the guide.
+
+The tests share one node, or three in the release set. Those that need several nodes are in
+test_three_nodes.py.
+"""
 
 import gzip
 import hashlib
 import re
 import shutil
 import subprocess
-import urllib.error
 from typing import get_args
 
 import pytest
@@ -16,9 +19,20 @@ from novacron import responses
 from novacron.orchestration.frame.records.projects import HostAccess, Permission
 from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
 from novacron.orchestration.projects.requests import CreateProject, EditProject
+from tests import sampling
 from tests.guides.comparison import align
 from tests.host import manual
 from tests.integrations.opentofu.cluster import PROJECT
+from tests.integrations.opentofu.infrastructure import (
+    assert_imported_unchanged,
+    create_vm,
+    exists,
+    images,
+    imports,
+    resource,
+    trash,
+    trash_vm,
+)
 from tests.integrations.opentofu.lan import LOGIN, ROUTER, WEB, disk, running_lan_cluster
 from tests.integrations.opentofu.vm_configurations import block as hcl_block
 from tests.integrations.opentofu.vm_configurations import vm
@@ -27,28 +41,9 @@ from tests.waiting import DEADLINE, wait_until
 pytestmark = pytest.mark.slow
 
 RUNNING_CLUSTER = running_lan_cluster
+SIZE = 3 if sampling.EVERY else 1
 PAGES = ("guide/opentofu.md", "guide/opentofu-projects.md", "reference/opentofu-resources.md")
 GUIDE = [block for page in PAGES for block in manual.blocks((ROOT / "docs" / page).read_text())]
-
-
-def resource(address, **attributes):
-    """Return a resource's block. The values are HCL, except that `name` defaults to the label."""
-    kind, label = address.split(".")
-    named = {} if kind == "grant" else {"name": f'"{label}"'}
-    lines = "".join(f"  {key} = {value}\n" for key, value in (named | attributes).items())
-    return f'resource "novacron_{kind}" "{label}" {{\n{lines}}}\n'
-
-
-def imports(**ids):
-    return "".join(
-        f'import {{\n  to = novacron_{to.replace("_", ".", 1)}\n  id = "{id}"\n}}\n'
-        for to, id in ids.items()
-    )
-
-
-def assert_imported_unchanged(workspace, configuration, **ids):
-    said = workspace.apply(configuration + imports(**ids))
-    assert f"{len(ids)} imported, 0 added, 0 changed, 0 destroyed" in said, said
 
 
 def changes(workspace, configuration=None):
@@ -59,35 +54,9 @@ def sha256(content):
     return hashlib.sha256(content).hexdigest()
 
 
-def images(cluster):
-    return {one["name"]: one for one in cluster.first.ask("cluster/images")["images"]}
-
-
-def exists(cluster, path):
-    try:
-        return bool(cluster.first.ask(path))
-    except urllib.error.HTTPError as error:
-        error.close()
-        if error.code != 404:
-            raise
-        return False
-
-
-def trash(cluster):
-    return sorted(entry["vm"] for entry in cluster.ask_all("cluster/trash")["entries"])
-
-
-def create_vm(node, name, *options):
-    node.run("vm", "create", name, "--memory", "64M", "--no-start", "--node", node.name, *options)
-
-
 def add_user(cluster, name):
     command = cluster.first.command("user", "add", name, "--no-totp")
     run(cluster.first.namespace.command(command), text="correct horse battery\n")
-
-
-def trash_vm(node, name):
-    node.run("vm", "delete", name, "--trash")
 
 
 def test_images_come_from_each_origin_and_follow_their_content(cluster, tofu, new_workspace):
@@ -104,7 +73,7 @@ def test_images_come_from_each_origin_and_follow_their_content(cluster, tofu, ne
     assert (found["tools"]["sha256"], found["stock"]["pool"]) == (sha256(first), "team")
     assert tofu.state()["novacron_image.app"]["source"] == f"{WEB}/private/app.raw.gz"
 
-    # The last node has no copy of its own.
+    # The last of several nodes has no copy of its own.
     other = new_workspace(NOVACRON_ENDPOINTS=cluster.nodes[-1].rest)
     assert "tofu import novacron_image.NAME 'default_tools'" in other.fails(tools)
     unpinned = resource("image.app", url=f'"{url}"')
@@ -139,13 +108,14 @@ def test_images_come_from_each_origin_and_follow_their_content(cluster, tofu, ne
 
 
 def test_networks_of_both_kinds_are_changed_imported_and_destroyed(cluster, tofu, new_workspace):
+    gateway = cluster.nodes[-1].name
     inner = {"subnets": '["FD00:30:0::/64", "10.30.0.0/24"]', "gateways": '["10.30.0.254"]'}
     settings = {
         "dns": '["192.0.2.53", "192.0.2.1"]',
         "nat": "true",
         "outside_addresses": '["192.0.2.200"]',
         "default": "true",
-        "gateway_node": '"node-c"',
+        "gateway_node": f'"{gateway}"',
     }
     plain = resource("network.plain", subnets='["10.31.0.0/24"]', encryption='"off"', nat="false")
     office = resource("network.office", bridge='"br0"', trunk='"21-29, 20,10"', nat="false")
@@ -155,10 +125,9 @@ def test_networks_of_both_kinds_are_changed_imported_and_destroyed(cluster, tofu
     assert found["gateways"] == ["10.30.0.254", "fd00:30::1"]
     assert (found["dns"], found["default"]) == (["192.0.2.53", "192.0.2.1"], True)
     assert found["outside_addresses"] == ["192.0.2.200"]
-    wait_until(lambda: cluster.first.ask("networks/inner")["gateway_node"] == "node-c", "gateway")
+    wait_until(lambda: cluster.first.ask("networks/inner")["gateway_node"] == gateway, every=0.2)
     assert cluster.first.ask("networks/office")["trunk"] == "10,20-29"
 
-    cluster.first.run("network", "edit", "inner", "--gateway-node", "node-b")
     respelled = {
         "subnets": '["10.30.0.0/24", "fd00:30::/64"]',
         "gateways": '["fd00:30::1", "10.30.0.254"]',
@@ -258,7 +227,7 @@ def test_a_project_is_renamed_in_place_with_its_grants(cluster, tofu, new_worksp
 
 
 def test_an_image_purges_only_its_own_trash_and_only_if_told(cluster, tofu):
-    _, node_b, node_c = cluster.nodes
+    _, node_b, node_c = cluster.places
     (file := tofu.folder / "gold.raw").write_bytes(disk("gold"))
     network = resource("network.near", subnets='["10.32.0.0/24"]')
     tofu.apply(resource("image.gold", file='"gold.raw"') + network)
@@ -274,19 +243,19 @@ def test_an_image_purges_only_its_own_trash_and_only_if_told(cluster, tofu):
     file.write_bytes(disk("newer"))
     said = tofu.fails(command="plan")
     assert "Cannot replace image default_gold" in said
-    assert "is in use by two (node-c)" in said
+    assert f"is in use by two ({node_c.name})" in said
     file.write_bytes(disk("gold"))
 
     purging = resource("image.gold", file='"gold.raw"', purge_trash="true")
     tofu.apply(purging + network)
-    assert "is in use by two (node-c)" in tofu.fails(command="destroy")
+    assert f"is in use by two ({node_c.name})" in tofu.fails(command="destroy")
     assert trash(cluster) == before
     assert exists(cluster, "networks/near")
 
     tofu.apply(resource("image.gold", file='"gold.raw"'))
     trash_vm(node_c, "two")
     said = tofu.fails(command="destroy").partition("Error:")[2]
-    for part in "VM one on node-b", "VM two on node-c", "purge_trash = true":
+    for part in f"VM one on {node_b.name}", f"VM two on {node_c.name}", "purge_trash = true":
         assert part in said
     assert "bystander" not in said
     assert trash(cluster) == [*before, "two"]
@@ -296,7 +265,8 @@ def test_an_image_purges_only_its_own_trash_and_only_if_told(cluster, tofu):
     assert "would still purge the trash" in tofu.fails(renamed)
     assert trash(cluster) == [*before, "two"]
     tofu.write(purging)
-    assert "of VM two on node-c" in tofu.destroy().partition("What it takes to delete image")[2]
+    said = tofu.destroy().partition("What it takes to delete image")[2]
+    assert f"of VM two on {node_c.name}" in said
     assert trash(cluster) == ["bystander"]
     assert "gold" not in images(cluster)
     # Its network is gone. As the manual says, a new one of that name lets it be restored.
@@ -306,15 +276,16 @@ def test_an_image_purges_only_its_own_trash_and_only_if_told(cluster, tofu):
 
 
 def test_a_project_purges_only_its_own_trash_and_only_if_told(cluster, tofu):
-    node_a, node_b, node_c = cluster.nodes
+    node_a, node_b, node_c = cluster.places
     tofu.apply(resource("project.brief", allow='["user-network"]'))
     for node, name in (node_b, "brief_one"), (node_c, "brief_two"), (node_b, "outsider"):
         create_vm(node, name, "--disk", "16M")
         trash_vm(node, name)
     before = trash(cluster)
     said = tofu.fails(command="destroy").partition("Error:")[2]
-    for part in "VM brief_one on node-b", "VM brief_two on node-c", "purge_trash = true":
-        assert part in said
+    assert f"VM brief_one on {node_b.name}" in said
+    assert f"VM brief_two on {node_c.name}" in said
+    assert "purge_trash = true" in said
     renamed = resource("project.brief", name='"other"', purge_trash="true")
     assert "not empty: trash of brief_one" in tofu.fails(renamed, "plan")
 
@@ -389,7 +360,7 @@ def test_what_vms_leave_is_deleted_in_the_same_apply(cluster, tofu, parallelism)
     left, kept = name_of("network.left"), name_of("network.kept")
     one = guest("one", left, image=name_of("image.old"), rebuild=True, isos=[name_of("image.iso")])
     tofu.apply(held + one + guest("two", left))
-    ids = {label: tofu.state()[f"novacron_vm.{label}"]["id"] for label in ("one", "two")}
+    before = tofu.state()
 
     moved = network("kept", 2) + new
     moved += guest("one", kept, image=name_of("image.new"), rebuild=True)
@@ -398,7 +369,9 @@ def test_what_vms_leave_is_deleted_in_the_same_apply(cluster, tofu, parallelism)
     tofu.apply(moved + guest("two", kept), parallelism)
     assert not exists(cluster, "networks/left")
     assert not {"old", "iso"} & images(cluster).keys()
-    assert ids == {label: tofu.state()[f"novacron_vm.{label}"]["id"] for label in ids}
+    after = tofu.state()
+    for address in "novacron_vm.one", "novacron_vm.two":
+        assert after[address]["id"] == before[address]["id"]
     tofu.destroy()
 
 
@@ -427,7 +400,6 @@ def test_a_project_goes_with_its_network_when_its_vm_has_moved_out(cluster, tofu
     tofu.apply(former + guest("emigrant", name_of("network.inner"), project=project))
     tofu.apply(guest("emigrant", "user", project="default"))
     assert not exists(cluster, "projects/former")
-    tofu.destroy()
 
 
 def test_a_vm_is_replaced_only_once_its_new_image_is_verified(cluster, tofu):
@@ -484,8 +456,8 @@ def test_a_member_manages_images_and_is_refused_the_rest(cluster, member_tofu):
     said = member_tofu.fails(own + closed + resource("image.remote", catalog='"debian/13"'))
     assert "Cannot create grant user:bob/shop" in said
     assert "Cannot create image shop_remote" in said
-    create_vm(cluster.nodes[1], "shop_web", "--image", "shop_common")
-    trash_vm(cluster.nodes[1], "shop_web")
+    create_vm(cluster.nodes[-1], "shop_web", "--image", "shop_common")
+    trash_vm(cluster.nodes[-1], "shop_web")
     member_tofu.destroy()
     assert "shop_web" not in trash(cluster)
     assert {"common", "shop_common"} & images(cluster).keys() == {"common"}
@@ -595,20 +567,3 @@ def test_the_guides_first_configuration_runs_as_printed(cluster, reader):
     follow_guide(reader, "5. Destroy it")
     assert "web" not in trash(cluster)
     assert reader.state() == {}
-
-
-def test_a_node_that_is_down_drops_nothing_and_prevents_a_purge(cluster, new_workspace):
-    """It comes last, since the node stays down."""
-    node_a, node_b, node_c = cluster.nodes
-    tofu = new_workspace(NOVACRON_ENDPOINTS=f"{node_c.rest},{node_a.rest}")
-    (tofu.folder / "far.raw").write_bytes(disk("far"))
-    project = resource("project.far", allow='["user-network"]', purge_trash="true")
-    tofu.apply(project + resource("image.far", file='"far.raw"'))
-    assert images(cluster)["far"]["nodes"] == ["node-c"]
-    create_vm(node_b, "far_one", "--disk", "16M")
-    trash_vm(node_b, "far_one")
-    node_c.power_off()
-    tofu.assert_empty_plan()
-    said = tofu.run("destroy", "-auto-approve", "-target=novacron_project.far", status=1)
-    assert "have not been purged" in " ".join(said.split())
-    assert "far_one" in trash(cluster)

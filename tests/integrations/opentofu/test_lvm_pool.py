@@ -48,12 +48,12 @@ resource "novacron_vm" "web" {
 
 
 @contextmanager
-def cluster_on_a_san():
+def cluster_on_a_san(size):
     """The host of node-c sees another LUN."""
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="novacron-san-")))
         root.chmod(0o755)  # QEMU runs as another user.
-        cluster = Cluster(root, **{"vm.memory_overcommit": "10"})
+        cluster = Cluster(root, size, **{"vm.memory_overcommit": "10"})
         _, hosts = stack.enter_context(lun_with_hosts(root / "lun", ["node-a", "node-b"]))
         hosts |= stack.enter_context(lun_with_hosts(root / "other", ["node-c"]))[1]
         for node in cluster.nodes:

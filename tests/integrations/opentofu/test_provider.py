@@ -1,13 +1,14 @@
-"""The provider's settings and data sources, with real OpenTofu and three real nodes."""
+"""The provider's settings and data sources, with real OpenTofu and a real node."""
 
 import hashlib
 
 import pytest
 
-from tests.integrations.opentofu.cluster import NAMES, PROJECT
+from tests.integrations.opentofu.cluster import PROJECT
 
 pytestmark = pytest.mark.slow
 
+SIZE = 1
 NODES = """
 data "novacron_nodes" "all" {}
 output "names" { value = data.novacron_nodes.all.nodes[*].name }
@@ -45,7 +46,7 @@ def test_the_data_sources_list_what_each_token_may_see(cluster, tofu, member_tof
     assert [node["id"] for node in nodes] == [node.id for node in cluster.nodes]
 
     member_tofu.apply(NODES + IMAGES)
-    assert member_tofu.output("names") == list(NAMES)
+    assert member_tofu.output("names") == [cluster.first.name]
     assert full_names(member_tofu)["all"] == ["shop_tools"]
 
 
@@ -72,12 +73,4 @@ def test_settings_may_be_unknown_until_the_apply(cluster, new_workspace):
     waiting = NODES.replace("{}", "{ depends_on = [terraform_data.token] }")
     assert tofu.plan(provider + waiting) == {"terraform_data.token": "create"}
     tofu.apply()
-    assert tofu.output("names") == list(NAMES)
-
-
-def test_the_next_endpoint_serves_when_the_first_is_down(cluster, tofu):
-    cluster.first.power_off()
-    tofu.write(NODES)
-    tofu.run("apply", "-auto-approve")
-    assert tofu.output("names") == list(NAMES)
-    cluster.restart(cluster.first)
+    assert tofu.output("names") == [cluster.first.name]

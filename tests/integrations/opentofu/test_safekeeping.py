@@ -1,4 +1,7 @@
-"""Backup schedules and site protections, with real OpenTofu, three nodes, a target and a second site."""
+"""Backup schedules and site protections, with real OpenTofu, a target and a second site.
+
+One node serves until the last test, which needs three. The release set has three from the start.
+"""
 
 import re
 import shlex
@@ -10,12 +13,13 @@ from bench.processes import free_port
 from tests.host import manual
 from tests.integrations.opentofu.cluster import POOL, PROJECT, Node
 from tests.prerequisites import unavailable
-from tests.sampling import soak_only
+from tests.sampling import EVERY, soak_only
 from tests.vm.backups.repositories import PASSWORD, RESTIC, quick_repository
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
+SIZE = 3 if EVERY else 1
 SETTINGS = {"sites.port": "0"}
 SCHEDULE, PROTECTION = "novacron_backup_schedule.it", "novacron_site_protection.it"
 
@@ -306,6 +310,7 @@ def test_both_follow_their_vms_and_outlast_a_node(cluster, dr, tofu):
     assert covered() == [[old], [old]]
 
     # The others answer for the node that has the VM. It stays off, so this test is the last.
+    cluster.grow()
     other = cluster.nodes[1]
 
     def is_known():
@@ -318,4 +323,5 @@ def test_both_follow_their_vms_and_outlast_a_node(cluster, dr, tofu):
     wait_until(is_known, "the other node's records", every=0.5)
     cluster.first.power_off()
     cluster.first = other
+    tofu.variables |= cluster.variables(cluster.admin_token)
     tofu.assert_empty_plan()

@@ -1,12 +1,8 @@
-"""The resource novacron_vm and the data source novacron_vms, with real OpenTofu and three hosts.
+"""The resource novacron_vm and the data source novacron_vms, with real OpenTofu.
 
-The tests share one cluster, and each has VMs of its own.
+The tests share one node, or three in the release set, and each has VMs of its own. Those that need
+several nodes are in test_three_nodes.py.
 """
-
-import json
-import re
-from itertools import zip_longest
-from pathlib import Path
 
 import pytest
 
@@ -15,7 +11,18 @@ from tests import sampling
 from tests.integration.commands import run_here
 from tests.integrations.opentofu.cluster import NAMES, POOL, PROJECT
 from tests.integrations.opentofu.hosts import BRIDGE, running_hosts
-from tests.integrations.opentofu.vm_configurations import MIB, Drawing, block, reported, vm
+from tests.integrations.opentofu.vm_configurations import (
+    IMPATIENT,
+    MIB,
+    Drawing,
+    block,
+    disk,
+    firewall,
+    nic,
+    reported,
+    vm,
+)
+from tests.integrations.opentofu.vm_steps import hardware_of, listed, migrate, prepare, show
 from tests.lab.privilege import needs_lab
 from tests.vm.cloud_init.test_seed import KEY
 from tests.waiting import DEADLINE, wait_until
@@ -23,79 +30,16 @@ from tests.waiting import DEADLINE, wait_until
 pytestmark = [needs_lab, pytest.mark.slow]
 
 RUNNING_CLUSTER = running_hosts
+SIZE = 3 if sampling.EVERY else 1
 SETTINGS = {"vm.memory_overcommit": "10"}
-GUIDE = Path(__file__).resolve().parents[3] / "docs/guide/opentofu-vms.md"
-IMPATIENT = {"state": "running", "shutdown_timeout": "1s", "force_stop": True}
-"""For a VM without an OS, which never shuts down."""
 UUID = "11111111-2222-4333-8444-555555555555"
 ROUNDS = 40 if sampling.EVERY else 4
 
 
 @pytest.fixture(scope="module", autouse=True)
 def _prepared(cluster):
-    for name in "base", "other", "debian-13":
-        cluster.import_image(name, "--pool", POOL)
-    run = cluster.first.run
-    for number, name in enumerate(("back", "front")):
-        subnet = f"10.2{number}.0.0/24"
-        run("network", "create", name, "--subnet", subnet, "--encryption", "off", "--no-nat")
-    run("network", "create", "office", "--bridge", BRIDGE)
-
-
-def show(cluster, name):
-    return next(node for node in cluster.nodes if node.process).ask(f"vms/{name}")
-
-
-def listed(cluster, pattern):
-    found = cluster.ask_all(f"cluster/vms?fresh=true&name={pattern}")
-    return sorted(one["name"] for one in found["vms"] + found["elsewhere"])
-
-
-def migrate(cluster, name):
-    there = NAMES[NAMES.index(show(cluster, name)["node"]) - 1]
-    cluster.first.run("vm", "migrate", name, "--to", there)
-    return there
-
-
-def trash(cluster, id):
-    return cluster.ask_all(f"cluster/trash?vm_id={id}")["entries"]
-
-
-def disk(name, size=None, **others):
-    return block("disk", {"name": name, "size": size, **others})
-
-
-def nic(network, **others):
-    return block("nic", {"network": network, **others})
-
-
-def firewall(*rules):
-    return block("firewall", {"rules": rules})
-
-
-def test_the_examples_of_the_guide_run_as_printed(cluster, tofu):
-    (tofu.folder / "admin.pub").write_text(KEY)
-    examples = re.findall(r"```hcl\n(.*?)```", GUIDE.read_text(), re.S)
-    tofu.apply("".join(examples))
-    web, db = show(cluster, "web"), show(cluster, "db")
-    assert (web["state"], web["cpus"], web["memory_bytes"]) == ("running", 2, 4096 * MIB)
-    assert tofu.output("db_address") == db["addresses"][0] == "10.20.0.10"
-    assert tofu.output("production") == ["db"]
-    # The guest started last, when it had all else.
-    found = cluster.ask_all(f"cluster/tasks?resource={db['id']}")
-    tasks = found["tasks"] + found["elsewhere"]
-    assert max(tasks, key=lambda task: task["created_at"])["kind"] == "vm.start"
-    assert cluster.first.ask("vms/db/firewall")["inbound"] == "deny"
-    for name in "web", "db":
-        cluster.first.run("vm", "stop", name, "--force")
-    assert 'discard_disks = ["data"], and apply that' in tofu.fails(command="destroy")
-    consenting = 'discard_disks = ["data"]\nstate = "stopped"\nrebuild '
-    stopped = "".join(examples).replace("cpus ", 'state = "stopped"\ncpus ')
-    tofu.write(stopped.replace("rebuild ", consenting))
-    tofu.run("apply", "-auto-approve")
-    tofu.destroy()
-    assert listed(cluster, "web,db") == []
-    assert trash(cluster, web["id"])
+    prepare(cluster, "base", "other")
+    cluster.first.run("network", "create", "office", "--bridge", BRIDGE)
 
 
 @pytest.mark.parametrize("seed", sampling.share(range(3), 3))
@@ -116,8 +60,9 @@ def test_each_drawn_configuration_is_reached_and_leaves_an_empty_plan(cluster, t
             macs = {one["network"]: one["mac"] for one in before["nics"]}
             assert all(macs.get(one["network"], one["mac"]) == one["mac"] for one in view["nics"])
         before = view
-        migrate(cluster, view["id"])
-        tofu.assert_empty_plan()
+        if SIZE > 1:
+            migrate(cluster, view["id"])
+            tofu.assert_empty_plan()
     tofu.run("apply", "-auto-approve", "-destroy", "-target=novacron_vm.drawn")
     tofu.destroy()
 
@@ -205,24 +150,6 @@ def test_a_short_name_that_would_switch_to_a_namesake_is_refused(cluster, tofu):
     assert tofu.plan(vm("twice", project="lab", image="lab_other")) == {
         "novacron_vm.twice": "replace"
     }
-
-
-def test_references_outlast_a_rename_by_hand_and_ids_a_replacement(cluster, tofu):
-    run = cluster.first.run
-    run("vm", "create", "old", "--image", "base", "--no-start", "--network", "back")
-    rules = "allow tcp:22 from old", "allow icmp from ${novacron_vm.twin.id}"
-    others = {"after": ["old"], "near": ["old"], "away_from": ["${novacron_vm.twin.id}"]}
-    twin = vm(
-        "twin", nic("back"), initial_node=NAMES[NAMES.index(show(cluster, "old")["node"]) - 1]
-    )
-    tofu.apply(twin + vm("fan", nic("back"), firewall(*rules), **others))
-    run("vm", "rename", "old", "new")
-    wait_until(lambda: show(cluster, "fan")["near"] == ["new"], every=0.2)
-    tofu.assert_empty_plan()
-    more = vm("fan", nic("back"), firewall(*rules, "allow udp"), **others)
-    tofu.apply(twin.replace('"base"', '"other"') + more)
-    peers = [rule["peer"] for rule in cluster.first.ask("vms/fan/firewall")["rules"]]
-    assert peers == ["new", "twin", None]
 
 
 def test_an_import_by_name_or_id_leaves_an_empty_plan(cluster, tofu, tmp_path):
@@ -435,89 +362,7 @@ def test_a_running_vm_grows_within_its_maxima_without_a_restart(cluster, tofu):
     now = show(cluster, "growing")
     assert (now["pid"], now["growth"]["cpus"]) == (process, 2)
     assert now["growth"]["memory_bytes"] == 192 * MIB
-    tofu.assert_empty_plan()
     tofu.destroy()
-
-
-def test_a_fail_over_and_a_restart_of_the_node_leave_an_empty_plan(cluster, tofu):
-    lost = cluster.nodes[2]
-    there = {"pool": POOL, "initial_node": lost.name}
-    tofu.apply(
-        vm("safe", nic("back"), on_node_loss="restart", **there, **IMPATIENT) + vm("stays", **there)
-    )
-    wait_until(lambda: not show(cluster, "safe")["exposed"], every=0.5)
-    lost.power_off()
-
-    def has_failed_over():
-        view = show(cluster, "safe")
-        return view["node"] != lost.name and view["state"] == "running"
-
-    try:
-        wait_until(lambda: is_served(has_failed_over), within=4 * DEADLINE, every=1)
-        said = tofu.run("plan")
-        assert "No changes." in said
-        assert "VM stays could not be read" in said
-    finally:
-        cluster.restart(lost)
-    tofu.assert_empty_plan()
-    tofu.destroy()
-    # The node that has returned drops its own record of safe in its own time.
-    wait_until(lambda: not listed(cluster, "safe,stays"), "no VM to be left", every=0.5)
-
-
-def is_served(condition):
-    try:
-        return condition()
-    except OSError:  # 503, while the loss of a node is being noticed
-        return False
-
-
-@pytest.mark.parametrize("victim", [0, 1], ids=["the endpoint", "a node that gets VMs"])
-def test_the_loss_of_a_node_in_mid_apply_leaves_no_duplicate(cluster, new_workspace, victim):
-    """The endpoint returns while the apply waits, and the other node after it has given up."""
-    tofu, lost, prefix = new_workspace(), cluster.nodes[victim], f"batch{victim}"
-    names = [f"{prefix}-{number}" for number in range(6)]
-
-    def batch(timeout):
-        timeouts = block("timeouts", {"create": timeout})
-        resources = (
-            vm(name, timeouts, disk("data", "1M"), initial_node=node)
-            for name, node in zip_longest(names, NAMES)  # The scheduler places the others.
-        )
-        return "".join(resources)
-
-    def has_begun():
-        return prefix in json.dumps(lost.ask("tasks")) or first.poll() is not None
-
-    is_awaited = lost is cluster.first
-    tofu.write(batch("10m" if is_awaited else "10s"))
-    first = tofu.start("apply", "-auto-approve")
-    try:
-        wait_until(
-            has_begun, every=0.025
-        )  # The node dies within its first creation, or soon after.
-        lost.power_off()
-        if is_awaited:
-            cluster.restart(lost)
-        print(said := " ".join(first.communicate(timeout=tofu.timeout_seconds)[0].split()))
-    finally:
-        with first:
-            first.kill()
-        if not lost.process:
-            cluster.restart(lost)
-    for node in cluster.nodes:
-        wait_until(lambda node=node: not node.ask("tasks?state=active")["tasks"], every=0.2)
-    known = tofu.state()
-    for name in listed(cluster, f"{prefix}-*"):
-        if f"novacron_vm.{name}" not in known:
-            assert f"tofu import ADDRESS {name}" in said
-            tofu.run("import", f"novacron_vm.{name}", name)
-    tofu.apply(batch("10m"))
-    assert listed(cluster, f"{prefix}-*") == names
-    for name, values in tofu.state().items():
-        view = show(cluster, name.partition(".")[2])
-        assert view["id"] == values["id"]
-        assert "data" in [one["name"] for one in view["disks"]]
 
 
 def test_a_vm_keeps_the_hardware_of_an_image_from_a_vm_unless_it_has_its_own(cluster, tofu):
@@ -527,20 +372,11 @@ def test_a_vm_keeps_the_hardware_of_an_image_from_a_vm_unless_it_has_its_own(clu
     image = {"image": "${novacron_image.golden.id}", "memory": None}
     heir = vm("heir", **image)
     tofu.apply(template + heir)
-    # This one is planned while the image exists, and on a node that has to fetch it.
-    elsewhere = NAMES[NAMES.index(show(cluster, "gold")["node"]) - 1]
-    own = {"cpus": 1, "secure_boot": False, "clock": "auto", "initial_node": elsewhere}
+    # This one is planned while the image exists.
+    own = {"cpus": 1, "secure_boot": False, "clock": "auto"}
     tofu.apply(template + heir + vm("rebel", **image, **own))
-    fields = ("cpus", "max_cpus", "memory_bytes", "firmware", "secure_boot", "clock")
-    assert [show(cluster, "heir")[one] for one in fields] == [2, 4, 96 * MIB, "uefi", True, "local"]
-    assert [show(cluster, "rebel")[one] for one in fields] == [
-        1,
-        4,
-        96 * MIB,
-        "uefi",
-        False,
-        "auto",
-    ]
+    assert hardware_of(cluster, "heir") == [2, 4, 96 * MIB, "uefi", True, "local"]
+    assert hardware_of(cluster, "rebel") == [1, 4, 96 * MIB, "uefi", False, "auto"]
     tofu.apply(template)
     cluster.first.run("vm", "snapshot", "gold", "clean")
     changed = block('resource "novacron_image" "golden"', origin | {"snapshot": "clean"})

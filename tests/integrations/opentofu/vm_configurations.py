@@ -7,6 +7,8 @@ from random import Random
 from typing import Any
 
 MIB = 2**20
+IMPATIENT = {"state": "running", "shutdown_timeout": "1s", "force_stop": True}
+"""For a VM without an OS, which never shuts down."""
 NETWORKS = "back", "front", "user"
 # By attribute: the field of the view, and pairs of spellings and their value. None omits it.
 SETTINGS: dict[str, tuple[str, list[tuple[list[Any], Any]]]] = {
@@ -58,6 +60,18 @@ def vm(label: str, *blocks: str, **attributes: Any) -> str:
     """Return a resource, by default that of a small, stopped VM."""
     usual = {"name": label, "image": "base", "memory": "64M", "state": "stopped"}
     return block(f'resource "novacron_vm" "{label}"', usual | attributes, *blocks)
+
+
+def disk(name: str, size: str | None = None, **others: Any) -> str:
+    return block("disk", {"name": name, "size": size, **others})
+
+
+def nic(network: str, **others: Any) -> str:
+    return block("nic", {"network": network, **others})
+
+
+def firewall(*rules: str) -> str:
+    return block("firewall", {"rules": rules})
 
 
 def reported(view: dict[str, Any], firewall: dict[str, Any]) -> dict[str, Any]:
