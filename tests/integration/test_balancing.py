@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -14,8 +15,16 @@ from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-BUSY_BOOT_SECTOR = bytes.fromhex("ebfe").ljust(510, b"\0") + b"\x55\xaa"  # jmp $
-CAPACITY = "0.05"
+BOOTED = b"~"
+BUSY_CODE = bytes.fromhex(
+    f"baf803 b0{BOOTED.hex()} ee fb"  # print that on the serial port; sti
+    "f4 0f31 6689c3"  # wait: hlt; rdtsc; mov ebx, eax
+    "0f31 6629d8 66c1e817 74f5"  # spin: rdtsc; sub eax, ebx; shr eax, 23; jz spin
+    "ebed"  # jmp wait
+)
+"""Spins for 2**23 cycles after each of the timer's 18 ticks a second: about 5 % of a CPU."""
+BUSY_BOOT_SECTOR = BUSY_CODE.ljust(510, b"\0") + b"\x55\xaa"
+CAPACITY = "0.005"
 """So little that one guest overloads a host, however small its share of a busy machine is."""
 VMS = ("db", "mail", "web")
 
@@ -34,7 +43,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
         wait_until_all_vote(a)
         (root / "busy.raw").write_bytes(BUSY_BOOT_SECTOR.ljust(2**20, b"\0"))
         a.run("image", "import", str(root / "busy.raw"), "--kind=disk")
-        a.run("rebalance", "--interval", "1s")
         yield a, b, c
 
 
@@ -72,7 +80,11 @@ def test_the_page_shows_the_plan_and_busy_guests_spread_out_and_stay(
     go(page, f"/machines/{a.ask('vms/db')['id']}")
     page.click("Edit start and placement")
     submit(page, "Save", {"Balancing": "Exempt"})
-    wait_until(lambda: a.ask("vms/db")["balancing"] == "exempt")
+    wait_until(lambda: a.ask("vms/db")["balancing"] == "exempt", every=0.1)
+    # Measure only from here on: the firmware takes a whole CPU, and the predictor would remember it.
+    consoles = [Path(a.ask(f"vms/{name}")["console_log"]) for name in VMS]
+    wait_until(lambda: all(BOOTED in console.read_bytes() for console in consoles), every=0.1)
+    a.run("rebalance", "--interval", "1s")
 
     def is_planned() -> bool:
         moves = c.json("rebalance", "--dry-run")["moves"]
@@ -91,7 +103,9 @@ def test_the_page_shows_the_plan_and_busy_guests_spread_out_and_stay(
 
     page.click("Set automatic balancing")
     submit(page, "Save", {"Migrate VMs off": True, "Rate limit": "100M"})
-    wait_until(lambda: a.ask("cluster/balancing")["limit_bytes_per_second"] == 100 * 2**20)
+    wait_until(
+        lambda: a.ask("cluster/balancing")["limit_bytes_per_second"] == 100 * 2**20, every=0.1
+    )
     wait_until(lambda: [len(vms) for vms in places(cluster)] == [1, 1, 1], every=0.5)
     spread = places(cluster)
     assert spread[0] == ["db"]
