@@ -4,9 +4,8 @@ Nothing here lists operations. Each field that can name a resource is given a fo
 form, and the answer must be that for one that does not exist. The same request must get further
 with the member's own resource. No answer may hold a foreign marker, and nothing foreign may change.
 
-An ordinary run takes every row by each protocol and each way, but not by each pair of these. One member
-gives a field a name, and the other an id. They divide the other forms of a reference between them, on
-the first field of each kind below each path. ``make test-release`` tries all combinations.
+An ordinary run takes every route of every row, but divides them between two members, and tries all
+forms of a reference only on the first field of each kind. ``make test-release`` tries all combinations.
 """
 
 from __future__ import annotations
@@ -14,7 +13,6 @@ from __future__ import annotations
 import itertools
 import os
 import re
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -24,7 +22,6 @@ from typing import Any, TypeVar
 import pytest
 import trio
 
-from novacron.api.grpc.methods import WATCHES
 from novacron.api.operations import Operation
 from novacron.api.operations.operation import Access
 from novacron.api.projects.fields import kinds_of
@@ -223,7 +220,7 @@ class Walk:
             fields = dict.fromkeys(path_fields(row), id)
             if row.name == "login.password":
                 fields = {"user": other.word, "password": "wrong"}
-            for route in self.half(few_routes(row)):
+            for route in self.half(routes_of(row)):
                 answer = await self.send(route, fields, next(self._turns))
                 if answer.code != FORBIDDEN and not is_public(row):
                     self.findings.append(f"{route} is closed, but answers {answer}")
@@ -325,7 +322,12 @@ class Walk:
                 continue
             tried.add((kind, getattr(row, "method", "") == "GET"))
             routes = [one for one in routes_of(row) if one.is_at_home]
-            for at, reference in enumerate(self.forms(row, path, naming, self.others[0])):
+            forms = [
+                one
+                for one in naming(self.others[0], own, path)
+                if all(self.requests(row, path, one))
+            ]
+            for at, reference in enumerate(forms):
                 if at and not reference.is_bare_id:
                     continue
                 route = routes[(turn + at) % len(routes)]
@@ -367,51 +369,33 @@ class Walk:
             for text in (reference.real, reference.absent)
         ]
 
-    def forms(self, row: Row, path: str, naming: Naming, other: Holding) -> Iterator[Reference]:
-        """Yield the references to a resource of *other* that the field admits, the plainest first."""
-        for one in naming(other, self.own.project, path):
-            if all(self.requests(row, path, one)):
-                yield one
-
-    def all_pairings(self) -> Iterator[tuple[Row, str, Reference, Route]]:
-        for (row, path, naming), other in itertools.product(fields_that_name(), self.others):
-            for reference in self.forms(row, path, naming, other):
-                yield from ((row, path, reference, route) for route in routes_of(row))
-
-    def plain_pairings(self) -> Iterator[tuple[Row, str, Reference, Route]]:
-        """Each field gets a name or an id on the node that has the resource, and each row elsewhere."""
-        # The member who will give the field an own name must know the answer to a foreign one.
-        by_name = {(row.name, path) for row, path, _ in self.half(fields_in_harmless_order())}
-        seen = set()
+    def pairings(self) -> Iterator[tuple[Row, str, Reference, Route]]:
+        thorough = set()
         for turn, (row, path, naming) in enumerate(fields_that_name()):
-            forms = self.forms(row, path, naming, self.others[turn // 4 % len(self.others)])
-            name = next(forms)
-            id = next((one for one in forms if one.is_bare_id), name)
-            mine = slice((turn + self._index) % 2, None, 2)
-            at_home = [one for one in few_routes(row) if one.is_at_home]
-            routes = at_home[mine] or at_home
-            if row.name not in seen:
-                routes += [one for one in few_routes(row) if not one.is_at_home][mine]
-            seen.add(row.name)
-            plain = itertools.cycle((name, id) if (row.name, path) in by_name else (id, name))
-            yield from ((row, path, next(plain), route) for route in routes)
-
-    def pairings_of_forms(self) -> Iterator[tuple[Row, str, Reference, Route]]:
-        """The rows below one path share their lookups. From path to path, the members swap forms."""
-        seen, paths = set(), Counter[str]()
-        for turn, (row, path, naming) in enumerate(fields_that_name()):
-            kind = kinds_of(row.access.fields)[path].removeprefix("one-")
-            if (lookup := (kind, row.path.split("/")[1])) in seen:
-                continue
-            seen.add(lookup)
-            paths[kind] += 1
-            forms, routes = [*self.forms(row, path, naming, self.others[0])], routes_of(row)
-            for at, reference in enumerate(forms[(paths[kind] + self._index) % 2 :: 2]):
-                yield row, path, reference, routes[(turn + at) % len(routes)]
+            references = [
+                [
+                    one
+                    for one in naming(other, self.own.project, path)
+                    if all(self.requests(row, path, one))
+                ]
+                for other in self.others
+            ]
+            routes = routes_of(row)
+            if sampling.EVERY:
+                chosen = itertools.product(itertools.chain(*references), routes)
+            else:
+                # The rows below one path share their lookups.
+                declared = kinds_of(row.access.fields)[path]
+                kind = declared.removeprefix("one-"), row.path.split("/")[1]
+                routes = self.half(routes)
+                chosen = _sample(
+                    references, routes, turn + self._index, all_forms=kind not in thorough
+                )
+                thorough.add(kind)
+            yield from ((row, path, reference, route) for reference, route in chosen)
 
     async def foreign_references(self) -> None:
-        sample = itertools.chain(self.plain_pairings(), self.pairings_of_forms())
-        for row, path, reference, route in self.all_pairings() if sampling.EVERY else sample:
+        for row, path, reference, route in self.pairings():
             turn = 1 if row.name.startswith(("login.", "account.")) else next(self._turns) // 3
             real, absent = [
                 await self.send(route, request, turn)
@@ -426,7 +410,16 @@ class Walk:
 
     async def own_references(self) -> None:
         """Each request must get further with an own resource than with any foreign one."""
-        for row, path, naming in self.half(fields_in_harmless_order()):
+        # Dry runs come first, and deletions last, so that each finds what it names.
+        cases = sorted(
+            fields_that_name(),
+            key=lambda case: (
+                subject_of(case[0]) == case[0].name,
+                getattr(case[0], "method", "") == "DELETE",
+                case[0].name == "vm.nic.remove",  # A VM without a NIC can have no firewall rule.
+            ),
+        )
+        for row, path, naming in self.half(cases):
             turn = next(self._turns)
             routes = [one for one in routes_of(row) if one.is_at_home]
             route = routes[turn % len(routes)]
@@ -502,28 +495,22 @@ def fields_that_name() -> Iterator[tuple[Row, str, Naming]]:
     return ((row, path, naming) for row in OPEN for path, naming in namings_of(row).items())
 
 
-def fields_in_harmless_order() -> list[tuple[Row, str, Naming]]:
-    """Dry runs come first, and deletions last, so that each finds what it names."""
-    return sorted(
-        fields_that_name(),
-        key=lambda case: (
-            subject_of(case[0]) == case[0].name,
-            getattr(case[0], "method", "") == "DELETE",
-            case[0].name == "vm.nic.remove",  # A VM without a NIC can have no firewall rule.
-        ),
-    )
+def _sample(
+    references: Sequence[Sequence[Reference]],
+    routes: Sequence[Route],
+    turn: int,
+    *,
+    all_forms: bool,
+) -> list[tuple[Reference, Route]]:
+    """Take a full name, an id and every route; the other forms and the pairs change with *turn*.
 
-
-def few_routes(row: Row) -> list[Route]:
-    """Return a route for each way: the direct one by REST or by gRPC, and the rest by the other.
-
-    Streams and watches keep all routes, since each protocol has its own code for them.
+    *references* has those to each of the other projects.
     """
-    routes = routes_of(row)
-    if sampling.EVERY or not isinstance(row, Operation) or row.name in WATCHES:
-        return routes
-    direct = len(row.name) % 2
-    return [routes[direct], *routes[3 - direct :: 2]]
+    forms = references[0 if all_forms else turn % len(references)]
+    plain = [forms[0], *[one for one in forms if one.is_bare_id][:1]]
+    more = [forms[(turn + at) % len(forms)] for at in range(len(routes) - len(plain))]
+    taken = forms if all_forms and len(forms) >= len(routes) else plain + more
+    return [(one, routes[(at + turn) % len(routes)]) for at, one in enumerate(taken)]
 
 
 @pytest.fixture(autouse=True)
@@ -604,7 +591,7 @@ async def test_a_member_reads_changes_and_learns_nothing_of_other_projects(
                 ]
             taken |= walk.taken
             findings += [f"in {own.project}: {one}" for one in walk.findings]
-    routes = (route for row in ROWS.values() for route in few_routes(row))
+    routes = (route for row in ROWS.values() for route in routes_of(row))
     findings += [f"{route} was not walked" for route in routes if route not in taken]
     if findings:
         pytest.fail("\n".join(findings), pytrace=False)
