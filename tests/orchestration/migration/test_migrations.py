@@ -254,7 +254,7 @@ async def test_a_node_that_is_gone_for_good_is_not_waited_for(hosts):
         task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
         board.cut = ("vm.take", "request")
         await failure(a, task)
-        with pytest.raises(VmConflictError, match="cancel the task"):
+        with pytest.raises(VmConflictError, match="may already be running on b"):
             await a.vms.resume(OfVm(vm="web"))
         [settling] = a.tasks.list("active")
         await until(
