@@ -1,4 +1,4 @@
-"""One chain of pairs. `make test-release` draws 300 on a fresh seed."""
+"""One short chain of pairs. `make test-release` draws 300 on a fresh seed."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from tests.prerequisites import missing_programs, unavailable
 pytestmark = [needs_lab, pytest.mark.slow]
 
 
-def test_each_plan_of_a_chain_with_a_switch_tells_the_truth():
+def test_each_plan_of_a_chain_with_a_switch_tells_the_truth(capsys):
     if missing := {"etcd", "qemu-img", "qemu-system-x86_64"} & missing_programs().keys():
         unavailable(f"not installed: {', '.join(sorted(missing))}")
     try:
@@ -19,4 +19,6 @@ def test_each_plan_of_a_chain_with_a_switch_tells_the_truth():
         build_provider()
     except programs.MissingProgramError as error:
         unavailable(str(error))
-    assert main(["--seed=0", "--pairs=12"]) == 0
+    # This seed begins its switch after two pairs, and that takes four.
+    assert main(["--seed=6", "--pairs=6"]) == 0
+    assert "outside: switch back" in capsys.readouterr().out
