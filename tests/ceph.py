@@ -9,11 +9,11 @@ import signal
 import socket
 import subprocess
 import tempfile
-import time
+import threading
 import uuid
 from pathlib import Path
 
-from tests.waiting import DEADLINE
+from tests.waiting import wait_until
 
 USER = "novacron"
 SYSTEM_PYTHON = "/usr/bin/python3"  # It has Ceph's bindings.
@@ -58,6 +58,7 @@ osd crush chooseleaf type = 0
 osd class dir = {classes}
 osd op queue = wpq
 osd op num shards = 2
+osd enable op tracker = false
 osd snap trim sleep hdd = 0
 osd client watch timeout = {watch_seconds}
 [mon]
@@ -70,13 +71,30 @@ cluster addr = {host}
 public addr = {host}
 """
 
-_ASK_MONITOR = """
-import sys, rados
-with rados.Rados(conffile=sys.argv[1]) as cluster:
-    status, output, why = cluster.mon_command(sys.argv[2], b"")
-print(output.decode())
-sys.exit(why or 1 if status else 0)
+_ADMIN = """
+import json, sys, rados, rbd
+
+def command(words):
+    status, output, why = cluster.mon_command(json.dumps(words), b"")
+    if status:
+        raise OSError(-status, why)
+    return output.decode()
+
+def images(pool):
+    with cluster.open_ioctx(pool) as io:
+        return rbd.RBD().list(io) + [one["name"] for one in rbd.RBD().trash_list(io)]
+
+limits = dict.fromkeys(("client_mount_timeout", "rados_mon_op_timeout", "rados_osd_op_timeout"), "180")
+with rados.Rados(conffile=sys.argv[1], conf=limits) as cluster:
+    for function, argument in map(json.loads, sys.stdin):
+        try:
+            reply = {"result": globals()[function](argument)}
+        except Exception as exc:
+            reply = {"error": repr(exc)}
+        print(json.dumps(reply), flush=True)
 """
+"""A client that stays connected, for what tests ask again and again. Each start of ``ceph`` or
+``rbd`` costs tenths of a CPU second."""
 
 
 def _run(*command):
@@ -92,14 +110,21 @@ class Ceph:
         self.root = root
         self.config, self.keyring = root / "ceph.conf", root / "client.keyring"
         self.daemons = []
+        self._admin, self._asking = None, threading.Lock()
+        self._next_pool = ""
 
     def ceph(self, *words):
         return json.loads(_run("ceph", "-c", self.config, "-f", "json", *words).strip() or "null")
 
+    def _call(self, function, argument):
+        with self._asking:
+            print(json.dumps([function, argument]), file=self._admin.stdin, flush=True)
+            reply = json.loads(self._admin.stdout.readline() or '{"error": "the client has ended"}')
+        assert "error" not in reply, (argument, reply["error"])
+        return reply["result"]
+
     def _ask(self, prefix, **arguments):
-        """Like :meth:`ceph`, which spends most of its time on learning the syntax of all commands."""
-        command = json.dumps({"prefix": prefix, "format": "json", **arguments})
-        printed = _run(SYSTEM_PYTHON, "-I", "-c", _ASK_MONITOR, self.config, command)
+        printed = self._call("command", {"prefix": prefix, "format": "json", **arguments})
         return json.loads(printed.strip() or "null")
 
     def rbd(self, *words):
@@ -112,33 +137,40 @@ class Ceph:
 
     def new_pool(self):
         """Go on with an empty pool."""
-        self.pool = f"vms-{uuid.uuid4().hex[:8]}"
+        self.pool = self._next_pool or self._begin_pool()
         self.allow(self.pool)
-        self.create_pool(self.pool)
+        self._wait_for_space(self.pool)
+        self._next_pool = self._begin_pool()  # The manager takes seconds to report a pool.
 
     def allow(self, *pools):
         caps = ", ".join(f"profile rbd pool={pool}" for pool in pools)
         self._ask("auth caps", entity=f"client.{USER}", caps=["mon", "profile rbd", "osd", caps])
 
     def create_pool(self, name):
+        self._wait_for_space(self._begin_pool(name))
+
+    def _begin_pool(self, name=""):
+        name = name or f"vms-{uuid.uuid4().hex[:8]}"
         self._ask("osd pool create", pool=name, pg_num=1)
-        deadline = time.monotonic() + DEADLINE
-        while not any(
-            one["name"] == name and one["stats"]["max_avail"] for one in self._ask("df")["pools"]
-        ):
-            assert time.monotonic() < deadline, "the manager reports no free space"
-            time.sleep(0.3)
+        return name
+
+    def _wait_for_space(self, name):
+        def has_space():
+            pools = self._ask("df")["pools"]
+            return any(one["name"] == name and one["stats"]["max_avail"] for one in pools)
+
+        wait_until(has_space, "the manager's report of free space", every=0.1)
 
     def images(self):
         """With those that Ceph keeps in its own trash for their clones."""
-        return set(self.rbd("ls").split() + self.rbd("trash", "ls", "--all").split()[1::2])
+        return set(self._call("images", self.pool))
 
     def watchers(self, image):
         status = json.loads(self.rbd("status", "--format=json", image))
         return {one["address"] for one in status["watchers"]}
 
     def blocklist(self):
-        lines = _run("ceph", "-c", self.config, "osd", "blocklist", "ls").splitlines()
+        lines = self._call("command", {"prefix": "osd blocklist ls"}).splitlines()
         return dict(line.split() for line in lines)
 
     @contextlib.contextmanager
@@ -152,15 +184,15 @@ class Ceph:
                 daemon.send_signal(signal.SIGCONT)
 
     def set_full(self, full, pool=None):
+        def is_full():
+            return any(
+                one["pool_name"] == pool and "full" in one["flags_names"].split(",")
+                for one in self._ask("osd pool ls", detail="detail")
+            )
+
         pool = pool or self.pool
-        self.ceph("osd", "pool", "set-quota", pool, "max_objects", int(full))
-        deadline = time.monotonic() + DEADLINE
-        while full != any(
-            one["pool_name"] == pool and "full" in one["flags_names"].split(",")
-            for one in self.ceph("osd", "pool", "ls", "detail")
-        ):
-            assert time.monotonic() < deadline, "the monitor does not apply the quota"
-            time.sleep(0.5)
+        self._ask("osd pool set-quota", pool=pool, field="max_objects", val=str(int(full)))
+        wait_until(lambda: is_full() == full, "the monitor to apply the quota", every=0.1)
 
     def _add_key(self, file, name, **caps):
         options = [word for kind, cap in caps.items() for word in ("--cap", kind, cap)]
@@ -198,11 +230,23 @@ class Ceph:
         _run("monmaptool", "--create", "--fsid", fsid, "--addv", "a", address, monmap)
         _run("ceph-mon", "-c", self.config, "--mkfs", "-i", "a", "--monmap", monmap)
         self._start("mon", "a")
-        self.ceph("osd", "create", osd)
+        self._admin = subprocess.Popen(
+            ["setpriv", "--pdeathsig=KILL", SYSTEM_PYTHON, "-I", "-c", _ADMIN, self.config],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+        self._ask("osd create", uuid=str(osd))
         self._start("mgr", "x")
         _run("ceph-osd", "-c", self.config, "-i", "0", "--mkfs", "--osd-uuid", osd)
         self._start("osd", "0")
         self.new_pool()
+
+    def stop(self):
+        for process in filter(None, (self._admin, *self.daemons)):
+            with process:
+                process.kill()
 
 
 @contextlib.contextmanager
@@ -212,7 +256,5 @@ def ceph_cluster(host="127.0.0.1", watch_seconds=30):
         cluster.start(host, watch_seconds)
         yield cluster
     finally:
-        for daemon in cluster.daemons:
-            daemon.kill()
-            daemon.wait()
+        cluster.stop()
         shutil.rmtree(cluster.root)

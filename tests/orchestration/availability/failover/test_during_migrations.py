@@ -1,6 +1,6 @@
 """A host is lost at each step of a migration, with real QEMUs and leases.
 
-A loss takes 12 seconds to find, so each test holds several VMs at different steps, and loses them together.
+A loss takes many seconds to find, so each test holds several VMs at different steps, and loses them together.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
+from novacron.cluster.fence.core import LEASE_SECONDS, TAKEOVER_MARGIN_SECONDS
+from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.orchestration.fence.handovers import Handovers
 from novacron.orchestration.fence.keys import OWNER_PREFIX, TAKEN_PREFIX
@@ -220,6 +222,15 @@ def has_restarted(node, name):
     return state(node.parts, name)["taken_from"] is not None
 
 
+async def skip_lease(lost, *others):
+    """Spare the *others* the wait for the lease of a host that has no QEMU left to freeze."""
+    key, detectors = HEARTBEAT_PREFIX + lost.name, [n.parts.fence.engine.detector for n in others]
+    await until(lambda: all(key in one._monitors for one in detectors), "a late heartbeat")
+    for monitor in (one._monitors[key] for one in detectors):
+        monitor._since -= LEASE_SECONDS + TAKEOVER_MARGIN_SECONDS
+        monitor._since_stall -= LEASE_SECONDS + TAKEOVER_MARGIN_SECONDS
+
+
 async def lose_the_source(a, b, c, holds, shared, replicated=()):
     names = [*shared, *replicated]
     await hold(holds, a, names)
@@ -227,9 +238,11 @@ async def lose_the_source(a, b, c, holds, shared, replicated=()):
         if name.startswith(COPYING):
             assert not a.parts.fence.exposed(vm_named(a.parts.inventory, name))
     a.lose()
-    for name in names:
-        if name.startswith("released"):
-            holds.resume[name].set()  # The source is not fenced yet, so the destination is first.
+    released = [name for name in names if name.startswith("released")]
+    for name in released:
+        holds.resume[name].set()  # The source is not fenced yet, so the destination is first.
+    await until(lambda: all(running_on([b], name) for name in released), "the hand-overs")
+    await skip_lease(a, b, c)
     for name in names:
         node = await until_alone([b, c], name)
         assert has_restarted(node, name) == name.startswith(COPYING), name

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from contextlib import asynccontextmanager, contextmanager
-from itertools import count
+from itertools import count, cycle
 from unittest.mock import patch
 
 import pytest
@@ -42,7 +42,7 @@ from tests.orchestration.networks.reserving import nodes
 from tests.orchestration.qemu_host import MIB, create, do, until
 from tests.orchestration.replicas import write
 from tests.orchestration.storage.lvm.nodes import POOL, san_cluster
-from tests.sampling import soak_only, stride
+from tests.sampling import EVERY, soak_only, stride
 from tests.vm_names import has_vm, vm_named
 
 pytestmark = pytest.mark.slow
@@ -159,6 +159,9 @@ OPERATIONS = [
     *(Snapshot, SnapshotWithMemory, SnapshotDeletion, OlderSnapshotDeletion),
     *(Clone, Export, BackupSnapshot, RoundSnapshot),
 ]
+WAKES = {"dead": [False], "frozen": [True], "frozen and dead in turn": [True, False]}
+"""By the fate of the former node: whether it wakes, at one loss after another."""
+FATES = ["dead", "frozen"] if EVERY else ["frozen and dead in turn"]
 
 
 async def wait_tidy(parts):
@@ -256,12 +259,13 @@ async def create_db(parts, pool):
     return vm
 
 
-async def lose_at_each_step(kind, old, new, pool, *, wakes):
+async def lose_at_each_step(kind, old, new, pool, fate):
     Voters(old), Voters(new)
     await create_db(old, pool)
     # The default run takes other steps of each operation.
-    for number in count((OPERATIONS.index(kind) + 3 * wakes) % stride(7), stride(7)):
-        if not await lose_before(number, kind(), old, new, pool, wakes=wakes):
+    wakes = cycle(WAKES[fate])
+    for number in count(OPERATIONS.index(kind) % stride(7), stride(7)):
+        if not await lose_before(number, kind(), old, new, pool, wakes=next(wakes)):
             break
         old, new = new, old
         await reset(old, new)
@@ -278,24 +282,24 @@ async def sharing_a_directory(hosts, tmp_path):
         yield a, b
 
 
-@pytest.mark.parametrize("wakes", [False, True])
+@pytest.mark.parametrize("fate", FATES)
 @pytest.mark.parametrize("kind", OPERATIONS)
-async def test_in_a_shared_directory(hosts, tmp_path, kind, wakes):
+async def test_in_a_shared_directory(hosts, tmp_path, kind, fate):
     async with sharing_a_directory(hosts, tmp_path) as (a, b):
-        await lose_at_each_step(kind, a, b, "team", wakes=wakes)
+        await lose_at_each_step(kind, a, b, "team", fate)
 
 
 @soak_only
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("wakes", [False, True])
+@pytest.mark.parametrize("fate", FATES)
 @pytest.mark.parametrize("kind", OPERATIONS)
-async def test_in_ceph(ceph, new_data_directory, tmp_path, kind, wakes):
+async def test_in_ceph(ceph, new_data_directory, tmp_path, kind, fate):
     async with nodes("ab", new_data_directory, tmp_path) as members:
         a, b = (one.parts for one in members)
         try:
             await a.ceph.add(AddPool(**ceph.request()))
             await until(lambda: b.rbd_pools.servers, "the pool on the other node")
-            await lose_at_each_step(kind, a, b, "fast", wakes=wakes)
+            await lose_at_each_step(kind, a, b, "fast", fate)
         finally:
             for parts in (a, b):
                 await parts.rbd_pools.close()
@@ -307,7 +311,7 @@ async def test_in_ceph(ceph, new_data_directory, tmp_path, kind, wakes):
 async def test_in_a_volume_group(new_data_directory, tmp_path, kind):
     """A host that wakes is locked out by the array, which these loop devices cannot show."""
     async with san_cluster("ab", new_data_directory, tmp_path) as cluster:
-        await lose_at_each_step(kind, *(one.parts for one in cluster.members), POOL, wakes=False)
+        await lose_at_each_step(kind, *(one.parts for one in cluster.members), POOL, "dead")
 
 
 async def test_a_merge_without_qemu_suspends_failover_until_its_task_ends(

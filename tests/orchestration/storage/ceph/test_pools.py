@@ -1,9 +1,10 @@
-"""VMs in a real Ceph, on two nodes."""
+"""VMs in a real Ceph, on one node or two."""
 
 import json
 import os
 import signal
 import time
+from contextlib import asynccontextmanager
 
 import pytest
 import trio
@@ -65,18 +66,30 @@ pytestmark = pytest.mark.slow
 STOP = StopVm(vm="db", force=True)
 
 
+@asynccontextmanager
+async def with_new_pool(names, ceph, new_data_directory, tmp_path):
+    ceph.new_pool()
+    async with nodes(names, new_data_directory, tmp_path) as members:
+        found = [one.parts for one in members]
+        try:
+            assert (await found[0].ceph.add(AddPool(**ceph.request())))["state"] == "available"
+            await until(lambda: all(one.rbd_pools.servers for one in found), "the pool everywhere")
+            yield found
+        finally:
+            for parts in found:
+                await parts.rbd_pools.close()
+
+
 @pytest.fixture
 async def pair(ceph, new_data_directory, tmp_path):
-    ceph.new_pool()
-    async with nodes("ab", new_data_directory, tmp_path) as members:
-        a, b = (one.parts for one in members)
-        try:
-            assert (await a.ceph.add(AddPool(**ceph.request())))["state"] == "available"
-            await until(lambda: b.rbd_pools.servers, "the pool on the other node")
-            yield a, b
-        finally:
-            for parts in (a, b):
-                await parts.rbd_pools.close()
+    async with with_new_pool("ab", ceph, new_data_directory, tmp_path) as found:
+        yield found
+
+
+@pytest.fixture
+async def a(ceph, new_data_directory, tmp_path):
+    async with with_new_pool("a", ceph, new_data_directory, tmp_path) as [parts]:
+        yield parts
 
 
 async def filled(parts, **more):
@@ -139,8 +152,7 @@ async def test_snapshots_clones_and_the_trash_keep_their_content(pair, ceph, tmp
     await until(lambda: not b.rbd_pools.servers, "the removal on the other node")
 
 
-async def test_a_start_that_the_launcher_refuses_leaves_no_key(pair, monkeypatch):
-    a, _ = pair
+async def test_a_start_that_the_launcher_refuses_leaves_no_key(a, monkeypatch):
     vm = await create(a, "db", pool="fast", start=False)
 
     async def refuse(launch):
@@ -153,8 +165,7 @@ async def test_a_start_that_the_launcher_refuses_leaves_no_key(pair, monkeypatch
     assert config.read_text() == ""
 
 
-async def test_a_trash_entry_from_before_a_move_to_ceph_outlives_its_vm(pair):
-    a, _ = pair
+async def test_a_trash_entry_from_before_a_move_to_ceph_outlives_its_vm(a):
     await filled(a, pool="local")
     await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
     await snapshot(a, "first", memory=False)
@@ -223,10 +234,7 @@ async def test_a_restore_spans_ceph_and_directories(pair, ceph, tmp_path, monkey
     assert [name.split("-")[1] for name in ceph.images()] == ["images"]
 
 
-async def test_removed_rbd_snapshots_cost_one_full_read_and_no_data(
-    pair, ceph, tmp_path, monkeypatch
-):
-    a, _ = pair
+async def test_removed_rbd_snapshots_cost_one_full_read_and_no_data(a, ceph, tmp_path, monkeypatch):
 
     async def findings(**more):
         found = (await a.pool_service.check("fast", **more))["findings"]
@@ -272,8 +280,7 @@ async def test_removed_rbd_snapshots_cost_one_full_read_and_no_data(
     assert rbd_snapshots() == []
 
 
-async def test_the_data_pool_counts_for_space(pair, ceph, tmp_path):
-    a, _ = pair
+async def test_the_data_pool_counts_for_space(a, ceph, tmp_path):
     data, request = f"{ceph.pool}-data", ceph.request()
     request["ceph_config"] += f"[client]\nrbd default data pool = {data}\n"
     with pytest.raises(PoolUnavailableError, match=f"no pool {data}"):
@@ -370,8 +377,7 @@ async def test_an_unreachable_ceph_holds_up_only_its_own_vms(pair, ceph, monkeyp
     assert await mebibytes(a) == [1, 2, 0]
 
 
-async def test_a_large_disk_moves_in_and_out_without_its_holes(pair, tmp_path, monkeypatch):
-    a, _ = pair
+async def test_a_large_disk_moves_in_and_out_without_its_holes(a, tmp_path, monkeypatch):
     await create(a, "db", disk_bytes=TIB, pool="local")
     guest = WritingGuest(a, tmp_path / "reference")
     await guest.write("write -P 1 900G 2M")
@@ -382,8 +388,7 @@ async def test_a_large_disk_moves_in_and_out_without_its_holes(pair, tmp_path, m
     await guest.assert_disk(32 * MIB)
 
 
-async def test_a_full_pool_fails_what_would_wait_for_it(pair, ceph, monkeypatch):
-    a, _ = pair
+async def test_a_full_pool_fails_what_would_wait_for_it(a, ceph, monkeypatch):
     start = job_exports.start
 
     async def fill_and_start(*arguments):
@@ -414,9 +419,8 @@ async def test_a_full_pool_fails_what_would_wait_for_it(pair, ceph, monkeypatch)
 
 @pytest.mark.parametrize("moment", ["blockdev-mirror", "block-job-cancel"])
 async def test_a_pool_that_fills_late_in_a_move_leaves_the_guest_running(
-    pair, ceph, monkeypatch, moment
+    a, ceph, monkeypatch, moment
 ):
-    a, _ = pair
     vm, images = await filled(a, pool="local"), ceph.images()
     guest = a.power.guest_of(vm)
     execute = guest.execute
@@ -469,8 +473,7 @@ async def test_a_node_that_cannot_use_a_new_pool_is_named(pair, ceph, monkeypatc
     assert "b cannot use pool fast: no route to the monitors" in warning
 
 
-async def test_mistakes_are_named(pair, ceph):
-    a, _ = pair
+async def test_mistakes_are_named(a, ceph):
     good = ceph.request("second")
     key = a.rbd_pools.servers["fast"].client.settings.key
     wrong_key = good["keyring"].replace(key[20:30], "A" * 10)
@@ -489,8 +492,7 @@ async def test_mistakes_are_named(pair, ceph):
     await do(a, a.vms.delete, DeleteVm(vm="db"))
 
 
-async def test_a_failed_copy_is_discarded_while_ceph_still_counts_its_client(pair, monkeypatch):
-    a, _ = pair
+async def test_a_failed_copy_is_discarded_while_ceph_still_counts_its_client(a, monkeypatch):
     await create(a, "db", start=False)
     rbd = a.rbd_pools.servers["fast"]
 
@@ -503,8 +505,7 @@ async def test_a_failed_copy_is_discarded_while_ceph_still_counts_its_client(pai
     assert await rbd.index.list("machines/") == {}
 
 
-async def test_a_running_vm_outside_ceph_takes_an_iso_in_it(pair, tmp_path):
-    a, _ = pair
+async def test_a_running_vm_outside_ceph_takes_an_iso_in_it(a, tmp_path):
     await bring_isos(a, tmp_path, "a")
     await bring_isos(a, tmp_path, "b", "fast")
     await create(a, "web", iso="a")

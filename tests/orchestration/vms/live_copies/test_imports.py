@@ -21,6 +21,7 @@ from novacron.vm.sources.connection import connect
 from novacron.vm.storage import backup_chains, nbd
 from tests.orchestration.backups.nodes import assert_no_leftovers
 from tests.orchestration.disk_contents import mebibytes
+from tests.orchestration.firmware import halting_firmware as halting_firmware
 from tests.orchestration.qemu_host import MIB, disk_path, do, ended, failure, state, until
 from tests.orchestration.storage.lvm.nodes import POOL, san_cluster
 from tests.orchestration.vms.live_copies.imported import (
@@ -91,6 +92,7 @@ def break_link(source):
     source.link.reset()
 
 
+@pytest.mark.usefixtures("real_firmware")
 async def test_a_guest_writes_while_only_the_data_of_its_disks_is_copied(
     host, source, tmp_path, requested
 ):
@@ -197,6 +199,7 @@ async def test_a_killed_node_and_qemu_resume_at_the_recorded_position(
         await assert_no_leftovers(a)
 
 
+@pytest.mark.usefixtures("real_firmware")
 async def test_a_cut_link_pauses_a_guest_that_lacks_a_block_and_a_trial_copies_nothing(
     host, source, tmp_path, requested
 ):
