@@ -17,7 +17,16 @@ from novacron.tasks.kinds import traits_of
 from novacron.tasks.record import TaskArguments
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage.directory.trash import DirectoryTrash
+from tests.integration.fork_server import run_forked
 from tests.orchestration.qemu_host import Host, until
+from tests.waiting import DEADLINE
+
+
+def die_in_task(host, kind, moment, arguments, settings=None):
+    """Have a run of the node, with *settings* for its VMs, end by kill -9 at *moment* of a task."""
+    task = kind, json.dumps(arguments), moment, json.dumps(settings or {})
+    done = run_forked([__name__, str(host.root), *task], timeout=2 * DEADLINE, one_stream=True)
+    assert done.returncode == -signal.SIGKILL, done.stdout
 
 
 def _die():
@@ -55,7 +64,7 @@ def _arm(moment: str) -> None:
     Guest.execute, HostRecords.apply = dying_execute, dying_apply  # type: ignore[method-assign]
 
 
-async def _main(root: str, kind: str, arguments: str, moment: str, vm: str = "{}") -> None:
+async def _main(root: str, kind: str, arguments: str, moment: str, vm: str) -> None:
     async with Host(Path(root)).running(**json.loads(vm)) as parts:
         given = json.loads(arguments)
         held = given.get("id") or given["holder"]

@@ -1,9 +1,7 @@
 """Disks move between directories, also to one that QEMU's sandbox does not allow."""
 
 import itertools
-import json
 import os
-import sys
 from pathlib import Path
 
 import pytest
@@ -28,6 +26,7 @@ from novacron.vm.errors import VmError
 from novacron.vm.live import hot_plug
 from novacron.vm.storage import block_jobs
 from tests.orchestration.disk_contents import assert_clean, limits, mebibytes, move
+from tests.orchestration.dying_node import die_in_task
 from tests.orchestration.qemu_host import (
     MIB,
     bring,
@@ -210,10 +209,8 @@ async def test_a_failed_move_leaves_the_disk_where_it_was(host, other, monkeypat
 async def test_a_move_ends_after_its_node_was_killed(host, other, moment, power_cut):
     async with host.running() as parts:
         vm = await filled(parts, firmware="uefi")
-    arguments = json.dumps({"id": vm.id, "disk": vm.disks[0].id, "pool": "other"})
-    dying = [sys.executable, "-m", "tests.orchestration.dying_node", host.root, "vm.disk.move"]
-    done = await trio.run_process([*dying, arguments, moment, json.dumps(host.vm)], check=False)
-    assert done.returncode == -9
+    arguments = {"id": vm.id, "disk": vm.disks[0].id, "pool": "other"}
+    die_in_task(host, "vm.disk.move", moment, arguments, host.vm)
     if power_cut:
         host.end()
     async with host.running() as parts:

@@ -1,12 +1,9 @@
 """Machines go back to what they were, in memory and on disk, and nothing that fails costs them either."""
 
 import errno
-import json
 import os
 import re
 import signal
-import subprocess
-import sys
 
 import pytest
 
@@ -16,6 +13,7 @@ from novacron.orchestration.vms.overlays import Overlays
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError
 from novacron.vm.live import memory_file, saved_memory
 from novacron.vm.qemu.guest import Guest
+from tests.orchestration.dying_node import die_in_task
 from tests.orchestration.qemu_host import (
     MIB,
     answering,
@@ -303,11 +301,7 @@ async def test_saved_memory_takes_only_the_space_that_the_pool_has(host, monkeyp
 
 def die(host, kind, moment, **arguments):
     """Have a run of the node end by kill -9 at *moment* of a task."""
-    command = [sys.executable, "-m", "tests.orchestration.dying_node", str(host.root), kind]
-    done = subprocess.run(
-        [*command, json.dumps(arguments), moment], capture_output=True, text=True, check=False
-    )
-    assert done.returncode == -signal.SIGKILL, done.stdout + done.stderr
+    die_in_task(host, kind, moment, arguments)
 
 
 TAKING = ("2", "3", "migrate", "-transaction", "transaction", "migrate-continue", "-cont", "cont")

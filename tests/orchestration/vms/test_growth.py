@@ -1,9 +1,5 @@
 """`vm edit` of the size of a running VM, with real QEMUs."""
 
-import json
-import signal
-import sys
-from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
@@ -17,6 +13,7 @@ from novacron.vm import hypervisor
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.onlining import Online
+from tests.orchestration.dying_node import die_in_task
 from tests.orchestration.qemu_host import (
     answering,
     boot,
@@ -221,10 +218,7 @@ async def test_a_growth_is_finished_after_a_kill_of_the_node(host, moment):
     async with host.running(**ROOMY) as parts:
         vm = await create(parts, "web", **MAXIMA)
         await parts.inventory.update(vm.id, cpus=3, memory_bytes=192 * MIB, restart_needed=True)
-    task = ["vm.grow", json.dumps({"id": vm.id}), moment, json.dumps(ROOMY)]
-    dying = [sys.executable, "-m", "tests.orchestration.dying_node", str(host.root), *task]
-    done = await trio.run_process(dying, cwd=Path(__file__).parents[3], check=False)
-    assert done.returncode == -signal.SIGKILL
+    die_in_task(host, "vm.grow", moment, {"id": vm.id}, ROOMY)
     async with host.running(**ROOMY) as parts:
         await until(lambda: not parts.tasks.list("active"), "the end of the growth")
         assert await size(parts) == (3, 192)

@@ -21,6 +21,7 @@ from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.engine import EtcdEngine
 from novacron.cluster.state.etcd.member import Member
+from tests.integration.fork_server import Fork
 from tests.waiting import DEADLINE, until
 
 SUBNETS = {"first": "10.1.0.", "second": "10.2.0."}
@@ -39,7 +40,7 @@ class Host:
         engine = EtcdEngine(self.member)
         self.store = StateClient(f"test-{number}", lambda: [engine])
         self._switches = switches
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Fork | None = None
         for network, address in self.addresses.items():
             port = network + self.name
             switches.configure(
@@ -83,16 +84,10 @@ class Host:
             self._process.send_signal(signal.SIGHUP)
 
     def start(self) -> None:
-        command = [sys.executable, "-m", "novacron.boot", "--config", str(self.root / "node.json")]
-        with (self.root / "node.log").open("ab") as log:
-            self._process = self.namespace.spawn(
-                command,
-                cwd=ROOT,
-                env=child_environment(HOME=str(self.root)),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-            )
+        command = ["novacron.boot", "--config", str(self.root / "node.json")]
+        environment = child_environment(HOME=str(self.root))
+        with (self.root / "node.log").open("ab") as log, self.namespace.entered():
+            self._process = Fork(command, (subprocess.DEVNULL, log, log), cwd=ROOT, env=environment)
 
     async def run(self, *arguments: str) -> str:
         """Run a command of novacron on this host, and return what it prints."""
@@ -107,6 +102,10 @@ class Host:
             printed, _ = await trio.to_thread.run_sync(process.communicate)
         assert process.returncode == 0, printed
         return printed.decode()
+
+    def kill(self) -> None:
+        if self._process is not None:
+            self._process.close()
 
     async def stop(self) -> None:
         process, self._process = self._process, None
@@ -175,4 +174,5 @@ async def three_voters(root: Path) -> AsyncIterator[list[Host]]:
             yield hosts
         finally:
             for host in hosts:
+                host.kill()
                 await host.member.aclose()
