@@ -24,6 +24,7 @@ from novacron.orchestration.sites.rounds.sender import RoundDisplacedError, Roun
 from novacron.orchestration.storage.ceph.requests import AddPool
 from novacron.orchestration.storage.requests import AddDisk
 from novacron.vm.devices import state_files
+from novacron.vm.devices.firmware import VARIABLES_NAME
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.freeze import MARKER
@@ -236,7 +237,11 @@ async def test_a_promoted_vm_comes_back_with_only_the_difference(hosts, tmp_path
         await start(a)
         await fill(a, 2 * MIB, MIB)
         await stop(a)
-        last, state = await send(a, copy, held=True), await state_files.read_all(a.pools, vm, {})
+        # The firmware has written nothing, so a new store would look like the copy of this one.
+        state = await state_files.read_all(a.pools, vm, {})
+        state[VARIABLES_NAME] = b"marked" + state[VARIABLES_NAME][len(b"marked") :]
+        await state_files.write_all(a.pools, vm, state)
+        last = await send(a, copy, held=True)
         assert last.compared == ()
 
         promoted = await restore(b, copy, last, vm.id, tracker="dr")

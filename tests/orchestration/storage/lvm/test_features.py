@@ -24,6 +24,7 @@ from novacron.orchestration.storage.requests import (
 )
 from novacron.units import GIB
 from novacron.vm.devices import state_files
+from novacron.vm.devices.firmware import VARIABLES_NAME
 from novacron.vm.errors import ProjectQuotaError, VmCapacityError
 from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.backups.nodes import back_up
@@ -169,12 +170,17 @@ async def test_uefi_and_tpm_state_go_into_snapshots_clones_and_backups(node):
     await back_up(a)
     await do(a, a.snapshots.restore, RestoreSnapshot(vm="db", snapshot="first"))
     await stop(a)
+    # The firmware has written nothing, so a new store would look like the copy of this one.
+    state = await state_of("db")
+    marked = {**state, VARIABLES_NAME: b"marked" + state[VARIABLES_NAME][len(b"marked") :]}
+    await state_files.write_all(a.pools, vm_named(a.inventory, "db"), marked)
     await back_up(a)
     await do(a, a.clones.clone, CloneVm(vm="db", name="twin"))
     await do(a, a.backups.restores.restore, RestoreBackup(target="vault", source="db", name="copy"))
     kept = await state_of("db")
     assert len(kept) == 2
     assert all(kept.values())
+    assert kept == marked
     assert await state_of("copy") == await state_of("twin") == kept
     await do(a, a.commands.start, OfVm(vm="copy"))
     await assert_clean(a)
