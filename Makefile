@@ -103,7 +103,7 @@ test-san: lab ## Test an LVM pool on three guest kernels with iSCSI and multipat
 define pytest_on_hosts
 @tests/install-packages --only mmdebstrap:mmdebstrap systemd-nspawn:systemd-container
 @$(BIN)/python -m guest
-@$(BIN)/python -m tests.npm
+@$(BIN)/python -m tests.npm || echo 'Tests that use JavaScript tools cannot run.' >&2
 @exec $(BIN)/python -m pytest -q -rsfE -n 3 --dist loadfile $(1) $(OPTIONS) $(or $(ARGS),tests/host)
 endef
 

@@ -119,7 +119,12 @@ class Ceph:
     def _call(self, function, argument):
         with self._asking:
             print(json.dumps([function, argument]), file=self._admin.stdin, flush=True)
-            reply = json.loads(self._admin.stdout.readline() or '{"error": "the client has ended"}')
+            try:
+                line = self._admin.stdout.readline()
+            except BaseException:
+                self._admin.kill()  # Or the next call would get this one's reply.
+                raise
+        reply = json.loads(line or '{"error": "the client has ended"}')
         assert "error" not in reply, (argument, reply["error"])
         return reply["result"]
 

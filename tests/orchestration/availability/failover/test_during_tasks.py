@@ -262,8 +262,8 @@ async def create_db(parts, pool):
 async def lose_at_each_step(kind, old, new, pool, fate):
     Voters(old), Voters(new)
     await create_db(old, pool)
-    # The default run takes other steps of each operation.
-    wakes = cycle(WAKES[fate])
+    # The default run takes other steps of each operation, and begins with either fate.
+    wakes = cycle(WAKES[fate][::-1] if OPERATIONS.index(kind) % 2 else WAKES[fate])
     for number in count(OPERATIONS.index(kind) % stride(7), stride(7)):
         if not await lose_before(number, kind(), old, new, pool, wakes=next(wakes)):
             break
