@@ -35,7 +35,8 @@ class Terminal:
         deadline = time.monotonic() + 2 * DEADLINE
         while wanted not in self.shown:
             left = deadline - time.monotonic()
-            assert left > 0 and select.select([self.ours], [], [], left)[0], (wanted, self.shown)
+            assert left > 0, (wanted, self.shown)
+            assert select.select([self.ours], [], [], left)[0], (wanted, self.shown)
             self.shown += os.read(self.ours, 65536)
 
     def past(self, wanted: bytes) -> None:
