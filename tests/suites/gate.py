@@ -6,7 +6,7 @@ import argparse
 import sys
 
 from tests.suites import preparation
-from tests.suites.stages import COSTS, MAKE, Stages, run_stages
+from tests.suites.stages import COSTS, JOBS, MAKE, Stages, run_stages
 from tests.suites.table import GATE, Table
 
 
@@ -27,7 +27,7 @@ def plan(stages: Stages) -> None:
     hosts = stages.begin("Installed hosts", *MAKE, "test-host", COSTS, f"ARGS={files}")
     stages.run("make test", *MAKE, "test", COSTS, "JOBS=2")
     stages.finish(hosts)
-    stages.run("Other tests of the gate", *MAKE, "test", COSTS, f"SUITE={GATE}")
+    stages.run("Other tests of the gate", *MAKE, "test", COSTS, JOBS, f"SUITE={GATE}")
 
 
 if __name__ == "__main__":

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import sys
 
 from tests.suites import preparation
-from tests.suites.stages import COSTS, MAKE, PYTHON, Stages, run_stages
+from tests.suites.stages import COSTS, JOBS, MAKE, PYTHON, Stages, run_stages
 from tests.suites.table import LONG, Table
-
-# Nodes, etcd and guests use the CPU for as long as a test lasts. With more workers than CPUs each
-# test lasts longer, and the whole set with it.
-JOBS = f"JOBS={len(os.sched_getaffinity(0))}"
 
 
 def plan(stages: Stages) -> None:

@@ -18,6 +18,9 @@ from tests.suites.table import ROOT
 MAKE = "make", "--no-print-directory"
 PYTHON = ".venv/bin/python"
 COSTS = "OPTIONS=--costs=50"
+# Nodes, etcd and guests use the CPU for as long as a test lasts. With more workers than CPUs each
+# test lasts longer, and a starved node takes its peers for unreachable.
+JOBS = f"JOBS={len(os.sched_getaffinity(0))}"
 
 
 class StoppedError(Exception):

@@ -131,6 +131,7 @@ async def test_a_helper_shares_the_disks_of_a_process_for_as_long_as_it_fails_to
     await guarded.freeze(child)
     [holder] = await until(lambda: holders_of_disk(pid))
     os.kill(holder, signal.SIGSTOP)  # In place of a read that waits for the server.
+    await until(lambda: local_processes.is_frozen(holder))
     os.kill(pid, signal.SIGKILL)
     await wait_ended(child)
     assert local_processes.is_frozen(holder)
